@@ -43,7 +43,7 @@ pub use restores::run_restores;
 pub use shrink::{Shrunk, shrink};
 pub use state::context::Violation;
 pub use state::marks::Mark;
-pub use swarm::{SwarmOptions, SwarmReport, run_swarm};
+pub use swarm::{Feature, Features, SwarmOptions, SwarmReport, run_swarm};
 pub use world::clock::SimClock;
 pub use world::cluster::{Boot, SimCluster, SimNode};
 pub use world::network::{SimNetwork, Traffic, Weather};

@@ -18,7 +18,7 @@ pub(crate) const COMMAND: Command = Command {
     help: "Usage: cargo xtask sim [--meta | --planted] [arguments of the program]\n\n\
         Builds the program `sim` of rivven-tests and runs it with all arguments:\n\
         --seed S, --seeds N, --minutes M, --secs T, --jobs J, --replay S, --only A,B, --marks, --dense, --members, --moves, --calm,\n\
-        --compaction, --transactions, --queues, --mirrors, --buckets, --distance, --restores, --healing, --zones, --faults A,B, --boundaries, --every E, --json; `cargo xtask sim -- --help` says more.\n\
+        --features A,B, --plain, --compaction, --transactions, --queues, --mirrors, --buckets, --distance, --restores, --healing, --zones, --faults A,B, --boundaries, --every E, --json; `cargo xtask sim -- --help` says more.\n\
         --meta     runs the seeds in two fresh processes and compares their traces\n\
         --planted  applies the bugs in tests/planted to a copy of the tree and builds it. Fails unless the\n           \
         simulator or a test finds every bug (default: --seeds 40 --secs 60)\n\
@@ -28,9 +28,10 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 /// The seeds that the gate runs twice, to compare their traces.
-const GATE_SEEDS: &str = "--seed 1 --seeds 2 --secs 40";
+const GATE_SEEDS: &str = "--seed 1 --seeds 2 --secs 20";
 /// Further seeds of the gate, one line for each mode of the simulator.
-const GATE_MODES: [&str; 10] = [
+const GATE_MODES: [&str; 11] = [
+    "--seed 1 --seeds 2 --secs 40 --plain",
     "--seed 1 --seeds 2 --secs 60 --moves",
     "--seed 0 --seeds 4 --secs 20 --distance",
     "--seed 17 --seeds 8 --secs 30 --compaction --marks",

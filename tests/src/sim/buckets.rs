@@ -1,4 +1,4 @@
-//! The transactional workload with tiered topics and backups in a faulty bucket. At the end the cluster is
+//! Tiered topics and backups in a faulty bucket. At the end the cluster is
 //! destroyed, and each backup is restored into a new one. A further cluster then meets the [`mishaps`].
 
 mod audit;
@@ -33,6 +33,7 @@ pub(super) struct Archive {
     ctx: Arc<RunContext>,
     store: Arc<MemoryStore>,
     inputs: Vec<PartitionId>,
+    takes_backups: bool,
     requests: Mutex<Requests>,
 }
 
@@ -79,6 +80,7 @@ impl Archive {
     pub(super) fn start(
         ctx: &Arc<RunContext>,
         inputs: &[PartitionId],
+        takes_backups: bool,
         actors: &mut JoinSet<()>,
     ) -> Arc<Self> {
         let store = Arc::new(MemoryStore::new(ctx.fork_rng().next_u64()));
@@ -86,6 +88,7 @@ impl Archive {
             ctx: Arc::clone(ctx),
             store,
             inputs: inputs.to_vec(),
+            takes_backups,
             requests: Mutex::default(),
         });
         let own = Arc::clone(&this);
@@ -116,6 +119,9 @@ impl Archive {
     }
 
     async fn operate(&self) {
+        if !self.takes_backups {
+            return;
+        }
         let mut rng = self.ctx.fork_rng();
         pause(&mut rng, 4_000).await;
         let mut schedule = (rng.below(2) == 0).then_some(BackupSchedule::new(4, 3));
@@ -181,6 +187,21 @@ impl Archive {
             .ok()
     }
 
+    /// Follows the advice of `bucket_shared`, which may appear only after a restore of the cluster.
+    async fn forget_twins(self: Arc<Self>) {
+        let mut rng = self.ctx.fork_rng();
+        loop {
+            let status = self
+                .call(&mut rng, |bucket| bucket.status())
+                .await
+                .flatten();
+            for twin in status.into_iter().flat_map(|status| status.twins) {
+                self.call(&mut rng, |bucket| bucket.forget(&twin)).await;
+            }
+            pause(&mut rng, 2_000).await;
+        }
+    }
+
     /// Takes a last backup, and waits until no problem is reported. Returns the ids of all backups.
     async fn settle(&self, rng: &mut Rng) -> Option<Vec<u64>> {
         self.call(rng, |bucket| bucket.schedule(None)).await?;
@@ -207,9 +228,20 @@ impl Archive {
     }
 
     /// Ends the run's other tasks and its cluster.
-    pub(super) async fn check_at_end(&self, actors: &mut JoinSet<()>) -> Option<()> {
+    pub(super) async fn check_at_end(
+        self: &Arc<Self>,
+        has_mishaps: bool,
+        actors: &mut JoinSet<()>,
+    ) -> Option<()> {
         let (ctx, mut rng) = (&self.ctx, self.ctx.fork_rng());
         ctx.violation().is_none().then_some(())?;
+        if ctx.counter(&Mark::ClusterRestored.counter()) > 0 {
+            actors.spawn(Arc::clone(self).forget_twins());
+        }
+        if !self.takes_backups {
+            self.check_deletion(&mut rng).await;
+            return Some(());
+        }
         let settled = timeout(RECOVERY_LIMIT, async {
             loop {
                 if let Some(backups) = self.settle(&mut rng).await {
@@ -263,7 +295,7 @@ impl Archive {
                 ctx.mark(Mark::EarlierBackupRestored);
             }
         }
-        if let Err((invariant, detail)) = mishaps::run(ctx, rng).await {
+        if has_mishaps && let Err((invariant, detail)) = mishaps::run(ctx, rng).await {
             ctx.violate(invariant, detail);
         }
         Some(())

@@ -8,5 +8,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod membership;
 pub(crate) mod nemesis;
 pub(crate) mod operational;
+pub(crate) mod outages;
 pub(crate) mod plan;
+pub(crate) mod restores;
 pub(crate) mod storage;

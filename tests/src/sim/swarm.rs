@@ -1,18 +1,18 @@
 //! One run of a seed: a workload with faults, then recovery without faults, then the final checks.
 
+mod features;
 mod options;
 mod report;
+mod workload;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rivven_coordinator::consumer_groups::GroupId;
-use rivven_core_types::{Durability, PartitionId, Rng, TopicName};
-use rivven_isr::Acks;
+use rivven_core_types::{Durability, PartitionId};
 use tokio::task::JoinSet;
 
-use super::checks::final_logs::check_logs;
+use super::checks::final_logs::{check_logs, check_tiered_logs};
 use super::checks::groups::settled;
 use super::checks::health::{
     LONGEST_DEMOTION, are_logs_equal, diagnose, has_no_slow_node, is_healthy, replicated,
@@ -20,13 +20,9 @@ use super::checks::health::{
 use super::checks::observer::{observe, watch_in_sync_sets};
 use super::checks::panics::Collector;
 use super::checks::{compaction, convergence, queues, transactions};
-use super::clients::administrator::{Administrator, create_topic_with, move_replicas};
-use super::clients::classic_member::ClassicConsumer;
-use super::clients::consumer_member::Member;
-use super::clients::offset_committer::OffsetCommitter;
+use super::clients::administrator::{Administrator, move_replicas};
 use super::clients::operator::Operator;
-use super::clients::produce_fetch::{Consumer, Producer};
-use super::clients::transactions::{INPUT_PARTITIONS, start as start_transactions};
+
 use super::faults::conditions::Conditions;
 use super::faults::membership::{MembershipChanger, is_membership_settled};
 use super::faults::nemesis::{ENOUGH_CRASHES, Nemesis};
@@ -35,24 +31,26 @@ use super::faults::operational::timestamps::RetainedTopic;
 use super::faults::operational::{OperationalFault, OperationalNemesis};
 use super::faults::plan::Plan;
 use super::faults::storage::shortages::enlarge_disks;
-use super::faults::{absences, lifecycle, storage};
+use super::faults::{absences, lifecycle, outages, restores, storage};
 use super::mirrors::Migration;
 use super::state::context::{RECOVERY_LIMIT, RunContext, Violation};
-use super::state::history::FIRST_NON_IDEMPOTENT_ID;
+
+use super::buckets::Archive;
 use super::world::cleaner::{CleanerMetrics, CompactionPlan, prompt_cleaner};
 use super::world::cluster::SimCluster;
 use super::world::distance::Distance;
 use super::world::network::Weather;
+pub use features::{Feature, Features};
 pub use options::SwarmOptions;
 pub use report::SwarmReport;
 use report::{ENOUGH_ACKED, ENOUGH_COMMANDS, report};
+use workload::Topics;
 
 /// Nodes of a simulated cluster.
 const NODES: u16 = 3;
-/// The maximum number of topics created at the start.
-const MAX_TOPICS: u64 = 3;
-/// Members of each group.
-const MEMBERS: u64 = 3;
+/// Further nodes of a run with healing or racks.
+const LEARNERS: u16 = 2;
+const RACKS: [&str; 3] = ["a", "b", "c"];
 
 /// The limit on the extra time for reaching that minimum, as a multiple of the planned time.
 const MAX_OVERTIME_FACTOR: u64 = 3;
@@ -62,6 +60,7 @@ const MAX_OVERTIME_FACTOR: u64 = 3;
 /// # Errors
 /// If the runtime cannot be built.
 pub fn run_swarm(seed: u64, options: &SwarmOptions) -> std::io::Result<SwarmReport> {
+    let options = &options.for_seed(seed);
     let runtime = paused_runtime()?;
     let panics = Collector::start();
     let cleaner = CleanerMetrics::default();
@@ -82,12 +81,7 @@ pub(super) fn paused_runtime() -> std::io::Result<tokio::runtime::Runtime> {
 }
 
 pub(super) fn add_panics(report: &mut SwarmReport, panics: &Collector) {
-    let (unexpected, count) = panics.read();
-    if count > 0 {
-        let count = u64::try_from(count).unwrap_or(u64::MAX);
-        report.counters.insert("panics".to_owned(), count);
-    }
-    if let Some(place) = unexpected.into_iter().next() {
+    if let Some(place) = panics.first() {
         let at_millis = report.simulated_millis;
         report.violation.get_or_insert(Violation {
             invariant: "no task panics",
@@ -115,6 +109,7 @@ fn prepare(seed: u64, options: &SwarmOptions) -> (Arc<RunContext>, Drawn) {
         plan.durability = Durability::Fsync;
     }
     plan.members_change &= options.members && options.power_lost_after_syncs.is_none();
+    plan.members_change |= options.mixes_in(Feature::Members);
     let mut operational = OperationalFault::draw(seed, plan.durability, names);
     let conditions = match options.power_lost_after_syncs {
         None => Conditions::draw(seed, plan.durability, names),
@@ -122,7 +117,17 @@ fn prepare(seed: u64, options: &SwarmOptions) -> (Arc<RunContext>, Drawn) {
     };
     operational.retain(|_| options.has_faults());
     let spare = u16::from(plan.members_change);
-    let mut cluster = SimCluster::configured(NODES, spare, seed, plan.settings);
+    let has_racks = options.mixes_in(Feature::Racks);
+    let learners = if has_racks || options.mixes_in(Feature::Healing) {
+        LEARNERS
+    } else {
+        0
+    };
+    let mut cluster = SimCluster::configured(NODES, learners + spare, seed, plan.settings);
+    for (n, node) in cluster.nodes.iter_mut().enumerate() {
+        node.in_service = n < usize::from(NODES + learners);
+        node.rack = has_racks.then_some(RACKS[n % RACKS.len()]);
+    }
     cluster.set_limits(conditions.limits);
     if options.distance {
         cluster.network.set_distance(Distance::of(seed));
@@ -160,7 +165,14 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
         boundary,
     ));
     actors.spawn(lifecycle::supervise(Arc::clone(&ctx)));
-    for n in 0..usize::from(NODES) {
+    if let Features::Named(features) = &options.features {
+        ctx.log(format!("features: {features:?}"));
+        for feature in features {
+            ctx.count(&format!("feature: {}", feature.name()));
+        }
+    }
+    let nodes = ctx.cluster().nodes.len();
+    for n in 0..nodes {
         lifecycle::start(&ctx, n).await;
     }
     if drawn.conditions.limits.disk_bytes.is_some() {
@@ -168,14 +180,18 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
         actors.spawn(enlarge_disks(Arc::clone(&ctx)));
     }
     let mut recovery_millis = 0;
-    if let Some(partitions) = form(&ctx, &drawn.plan, options, compacted.as_ref()).await {
+    if !ctx.wait(RECOVERY_LIMIT, is_healthy).await {
+        ctx.violate("a cluster forms", diagnose(&ctx));
+    } else if let Some(topics) =
+        Topics::create(&ctx, &drawn.plan, options, compacted.as_ref()).await
+    {
         if let Some(compacted) = compacted {
-            compaction::start(&ctx, compacted, &partitions, &mut actors);
+            compaction::start(&ctx, compacted, &topics.compacted, &mut actors);
         } else if (drawn.conditions.cleans_up() || options.mirrors) && !options.transactions {
             let cleaner = prompt_cleaner();
             actors.spawn(compaction::configure_cleaners(Arc::clone(&ctx), cleaner));
         }
-        recovery_millis = exercise(&ctx, seed, options, drawn, &partitions, &mut actors).await;
+        recovery_millis = exercise(&ctx, seed, options, drawn, &topics, &mut actors).await;
     }
     finish(&ctx, seed, recovery_millis)
 }
@@ -197,28 +213,25 @@ async fn exercise(
     ctx: &Arc<RunContext>,
     seed: u64,
     options: &SwarmOptions,
-    Drawn {
-        plan,
-        operational,
-        conditions,
-    }: Drawn,
-    partitions: &[PartitionId],
+    drawn: Drawn,
+    topics: &Topics,
     actors: &mut JoinSet<()>,
 ) -> u64 {
-    let retained = if operational.contains(&OperationalFault::WrongTimestamps) {
+    let partitions = &topics.all();
+    let retained = if drawn
+        .operational
+        .contains(&OperationalFault::WrongTimestamps)
+    {
         RetainedTopic::start(ctx, seed, actors).await
     } else {
         None
     };
-    let archive = options
-        .buckets
-        .then(|| super::buckets::Archive::start(ctx, partitions, actors));
-    let mut written = partitions.to_vec();
-    if options.transactions {
-        let outputs = start_transactions(ctx, seed, partitions, options.buckets, actors).await;
-        written.extend(outputs.unwrap_or_default());
-    } else {
-        start_clients(ctx, partitions, options, &mut JoinSet::new(), actors);
+    let has_bucket = options.has_tiering() || options.has_backups();
+    let archive =
+        has_bucket.then(|| Archive::start(ctx, &topics.whole(), options.has_backups(), actors));
+    let written = topics.start_clients(ctx, seed, options, actors).await;
+    if options.mixes_in(Feature::Healing) {
+        outages::hasten_balancer(ctx).await;
     }
     if options.queues {
         actors.spawn(super::clients::queues::run(Arc::clone(ctx)));
@@ -226,38 +239,29 @@ async fn exercise(
     let migration = options
         .mirrors
         .then(|| Migration::start(ctx, options.seconds, actors));
-    if plan.members_change {
+    if drawn.plan.members_change {
         actors.spawn(MembershipChanger::new(Arc::clone(ctx)).run());
     }
     if options.moves {
         actors.spawn(move_replicas(Arc::clone(ctx), written.clone()));
     }
     actors.spawn(Administrator::new(Arc::clone(ctx)).run());
-    let may_drain = !plan.members_change;
-    let operator = conditions
+    let may_drain = !drawn.plan.members_change;
+    let operator = drawn
+        .conditions
         .has_operator
         .then(|| Operator::start(ctx, seed, may_drain, actors));
-    let (mut nemeses, mut storage_nemesis) = (JoinSet::new(), JoinSet::new());
+    let mut nemeses = Nemeses::default();
     if options.has_faults() {
-        let only = options.only.as_deref();
-        nemeses.spawn(Nemesis::new(Arc::clone(ctx), plan, only).run());
-        nemeses.spawn(OperationalNemesis::new(ctx, seed, operational, partitions, only).run());
-        let has_absences = options.compaction || options.transactions && seed.is_multiple_of(3);
-        if has_absences && options.kinds.is_none() {
-            nemeses.spawn(absences::run(Arc::clone(ctx), seed, options.only.clone()));
-        }
-        if !conditions.faults.is_empty() {
-            let (ctx, only) = (Arc::clone(ctx), options.only.clone());
-            storage_nemesis.spawn(storage::run(ctx, seed, conditions.faults, written, only));
-        }
+        nemeses.start(ctx, seed, options, drawn, partitions, written);
     }
     wait_out_faults(ctx, partitions, options).await;
-    nemeses.abort_all();
+    nemeses.aborted.abort_all();
     if ctx.violation().is_some() {
         return 0;
     }
     let ended = ctx.millis();
-    recover(ctx, partitions, options, storage_nemesis).await;
+    recover(ctx, topics, options, nemeses.awaited).await;
     let recovery_millis = ctx.millis() - ended;
     if let Some(retained) = retained {
         retained.wait_until_expired(ctx, RECOVERY_LIMIT).await;
@@ -266,17 +270,15 @@ async fn exercise(
     }
     if ctx.violation().is_none() {
         check_addresses(ctx);
-        if options.compaction {
-            compaction::check_at_end(ctx, partitions).await;
-        } else {
-            check_logs(ctx, partitions);
-        }
+        check_logs(ctx, &topics.plain);
+        check_tiered_logs(ctx, &topics.tiered).await;
+        compaction::check_at_end(ctx, &topics.compacted).await;
     }
     if options.transactions {
-        transactions::check_at_end(ctx, partitions).await;
+        transactions::check_at_end(ctx, &topics.plain).await;
     }
     if options.queues {
-        queues::check_at_end(ctx, partitions).await;
+        queues::check_at_end(ctx, &topics.whole()).await;
     }
     if let Some(migration) = migration {
         migration.check_at_end(ctx).await;
@@ -286,9 +288,60 @@ async fn exercise(
     }
     convergence::eventually(ctx, || convergence::check(ctx)).await;
     if let Some(archive) = archive {
-        archive.check_at_end(actors).await;
+        archive.check_at_end(options.buckets, actors).await;
     }
     recovery_millis
+}
+
+/// The tasks that inject faults, by how they end.
+#[derive(Default)]
+struct Nemeses {
+    aborted: JoinSet<()>,
+    /// They undo their last fault first.
+    awaited: JoinSet<()>,
+}
+
+impl Nemeses {
+    fn start(
+        &mut self,
+        ctx: &Arc<RunContext>,
+        seed: u64,
+        options: &SwarmOptions,
+        drawn: Drawn,
+        partitions: &[PartitionId],
+        written: Vec<PartitionId>,
+    ) {
+        let only = &options.only;
+        self.aborted
+            .spawn(Nemesis::new(Arc::clone(ctx), drawn.plan, only.as_deref()).run());
+        self.aborted.spawn(
+            OperationalNemesis::new(ctx, seed, drawn.operational, partitions, only.as_deref())
+                .run(),
+        );
+        let has_absences = options.compaction || options.transactions && seed.is_multiple_of(3);
+        if has_absences && options.kinds.is_none() {
+            self.aborted
+                .spawn(absences::run(Arc::clone(ctx), seed, only.clone()));
+        }
+        let faults = drawn.conditions.faults;
+        if !faults.is_empty() {
+            self.awaited.spawn(storage::run(
+                Arc::clone(ctx),
+                seed,
+                faults,
+                written,
+                only.clone(),
+            ));
+        }
+        if options.mixes_in(Feature::Healing) || options.mixes_in(Feature::Racks) {
+            self.awaited
+                .spawn(outages::run(Arc::clone(ctx), seed, only.clone()));
+        }
+        if options.mixes_in(Feature::Restores) {
+            self.awaited
+                .spawn(restores::run(Arc::clone(ctx), seed, only.clone()));
+        }
+    }
 }
 
 /// Waits for the planned time, and longer if too little has happened by then.
@@ -337,110 +390,6 @@ fn has_lost_power(ctx: &RunContext) -> bool {
     cluster.nodes.iter().any(|node| node.lost_power_in_change)
 }
 
-/// Waits for the cluster and creates the topics.
-async fn form(
-    ctx: &Arc<RunContext>,
-    plan: &Plan,
-    options: &SwarmOptions,
-    compacted: Option<&CompactionPlan>,
-) -> Option<Vec<PartitionId>> {
-    if !ctx.wait(RECOVERY_LIMIT, is_healthy).await {
-        ctx.violate("a cluster forms", diagnose(ctx));
-        return None;
-    }
-    let mut rng = ctx.fork_rng();
-    let mut partitions = Vec::new();
-    let configs = compacted.map(CompactionPlan::topic_configs);
-    let topics = MAX_TOPICS - rng.below(2);
-    for n in 0..if options.has_usual_clients() {
-        topics
-    } else {
-        1
-    } {
-        let count = 1 + u32::try_from(rng.below(2)).unwrap_or(0);
-        let count = if options.transactions {
-            INPUT_PARTITIONS
-        } else {
-            count
-        };
-        let mut topic = SimCluster::topic(&format!("topic-{n}"), count).ok()?;
-        topic.durability = plan.durability;
-        topic.log.segment_ms = plan.segment_ms;
-        let id = create_topic_with(ctx, &topic, configs.as_ref()).await?;
-        partitions.extend((0..count).map(|index| PartitionId::new(id, index)));
-    }
-    ctx.log(format!("{} partitions", partitions.len()));
-    Some(partitions)
-}
-
-fn start_clients(
-    ctx: &Arc<RunContext>,
-    partitions: &[PartitionId],
-    options: &SwarmOptions,
-    producers: &mut JoinSet<()>,
-    actors: &mut JoinSet<()>,
-) {
-    let mut rng = ctx.fork_rng();
-    let think_millis = 150 << rng.below(4);
-    let mut id = 1_000_000;
-    let mut start = |partition: PartitionId, acks: Acks, rng: &mut Rng| {
-        id += 1;
-        let producer = Producer {
-            id: if acks == Acks::All {
-                id
-            } else {
-                id + FIRST_NON_IDEMPOTENT_ID
-            },
-            partition,
-            acks,
-            in_flight: 1 + usize::try_from(rng.below(5)).unwrap_or(0),
-            think_millis,
-            max_padding: 200,
-            writes_once: false,
-        };
-        producers.spawn(producer.run(Arc::clone(ctx)));
-    };
-    for partition in partitions {
-        start(*partition, Acks::All, &mut rng);
-        start(*partition, Acks::All, &mut rng);
-        // The checks of a compacted log need an acknowledgement for each of its offsets.
-        if rng.below(2) == 0 && !options.compaction {
-            let acks = [Acks::None, Acks::Leader][usize::try_from(rng.below(2)).unwrap_or(0)];
-            start(*partition, acks, &mut rng);
-        }
-        let partition = *partition;
-        actors.spawn(Consumer { partition }.run(Arc::clone(ctx)));
-    }
-    for (n, partition) in partitions.iter().enumerate() {
-        if let Some(reader) = OffsetCommitter::new(Arc::clone(ctx), *partition, n) {
-            actors.spawn(reader.run());
-        }
-    }
-    if options.has_usual_clients() {
-        start_members(ctx, actors);
-    }
-    // The producers end by themselves.
-    producers.detach_all();
-}
-
-/// Two groups that read everything, one of each protocol.
-fn start_members(ctx: &Arc<RunContext>, actors: &mut JoinSet<()>) {
-    let topics: Vec<_> = (0..MAX_TOPICS)
-        .filter_map(|n| TopicName::new(format!("topic-{n}")).ok())
-        .collect();
-    let (Ok(new), Ok(classic)) = (GroupId::new("members"), GroupId::new("classic")) else {
-        return;
-    };
-    for number in 0..MEMBERS {
-        let (ctx, topics) = (Arc::clone(ctx), topics.clone());
-        let joins = ClassicConsumer::new(Arc::clone(&ctx), classic.clone(), number, topics.clone());
-        actors.spawn(joins.run());
-        if let Some(member) = Member::new(ctx, new.clone(), number, topics) {
-            actors.spawn(member.run());
-        }
-    }
-}
-
 fn undo_faults(ctx: &RunContext) {
     let cluster = ctx.cluster();
     cluster.network.restore_links();
@@ -456,16 +405,17 @@ fn undo_faults(ctx: &RunContext) {
 /// Ends all faults and waits until the cluster has recovered by itself.
 async fn recover(
     ctx: &Arc<RunContext>,
-    partitions: &[PartitionId],
+    topics: &Topics,
     options: &SwarmOptions,
-    storage_nemesis: JoinSet<()>,
+    nemeses: JoinSet<()>,
 ) {
+    let partitions = topics.all();
     ctx.log("the faults end");
     ctx.healing.store(true, Ordering::Relaxed);
     undo_faults(ctx);
     // Lets faults that are still being undone finish before recovery is checked.
     tokio::time::sleep(Duration::from_millis(20)).await;
-    storage_nemesis.join_all().await;
+    nemeses.join_all().await;
     ctx.wait(LONGEST_DEMOTION, has_no_slow_node).await;
     if !ctx
         .wait(RECOVERY_LIMIT, |s| is_healthy(s) && replicated(s))
@@ -493,7 +443,11 @@ async fn recover(
     if !ctx.wait(RECOVERY_LIMIT, read).await {
         ctx.violate("consumers reach the end", diagnose(ctx));
     }
-    if options.has_usual_clients() && !ctx.wait(RECOVERY_LIMIT, |s| settled(s, partitions)).await {
+    if options.has_groups()
+        && !ctx
+            .wait(RECOVERY_LIMIT, |s| settled(s, &topics.plain))
+            .await
+    {
         let groups = format!("{:?}", ctx.history().groups);
         ctx.violate("groups come to rest", groups);
     }

@@ -514,7 +514,7 @@ fn no_seed_of_the_swarm_breaks_an_invariant() {
         let report = run_swarm(seed, &options).unwrap();
         assert_eq!(
             report.violation, None,
-            "seed {seed}: see `sim --replay {seed} --secs 10`"
+            "seed {seed}: see `sim --replay {seed} --secs 10 --plain`"
         );
         assert!(report.acked > 0, "seed {seed} has written nothing");
         acked += report.acked;

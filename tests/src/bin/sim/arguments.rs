@@ -1,10 +1,13 @@
 //! The command line.
 
 use rivven_tests::sim::{
-    SwarmOptions, SwarmReport, fault_names, run_healing, run_restores, run_swarm, run_zones,
+    Feature, Features, SwarmOptions, SwarmReport, fault_names, run_healing, run_restores,
+    run_swarm, run_zones,
 };
 
-/// Runs seeds of a simulated cluster of three whole nodes
+/// Runs seeds of a simulated cluster of whole nodes
+///
+/// Each seed draws its features, unless an option selects a fixed mode.
 ///
 /// Exit code 1: an invariant was broken; the seed and the invariant are printed.
 #[derive(Debug, Clone, clap::Parser)]
@@ -55,6 +58,15 @@ pub(crate) struct Arguments {
     /// can leave out different ones
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) first_bug: usize,
+    /// Combines these features instead of those that a seed draws
+    #[arg(long, value_name = "A,B", value_delimiter = ',', conflicts_with_all = [
+        "plain", "dense", "planted", "members", "moves", "compaction", "transactions", "queues",
+        "mirrors", "buckets", "distance", "restores", "healing", "boundaries",
+    ])]
+    features: Vec<Feature>,
+    /// The fixed mode with only plain topics and consumer groups
+    #[arg(long)]
+    plain: bool,
     /// In a third of the seeds, nodes join the cluster and leave it permanently
     #[arg(long)]
     members: bool,
@@ -167,6 +179,7 @@ impl Arguments {
             return "--healing".to_owned();
         }
         let modes = [
+            (!self.options.is_mixed(), " --plain"),
             (self.boundaries, " --boundaries"),
             (self.options.members, " --members"),
             (self.options.moves, " --moves"),
@@ -179,11 +192,41 @@ impl Arguments {
             (!self.options.faults, " --calm"),
         ];
         let modes = modes.into_iter().filter(|(is_on, _)| *is_on);
-        let modes: String = modes.map(|(_, flag)| flag).collect();
+        let mut modes: String = modes.map(|(_, flag)| flag).collect();
+        if !self.features.is_empty() {
+            let names: Vec<_> = self.features.iter().map(|feature| feature.name()).collect();
+            modes = format!("{modes} --features {}", names.join(","));
+        }
         let kinds = self.options.kinds.as_ref();
         let kinds = kinds.map(|kinds| format!(" --faults {}", kinds.join(",")));
         let kinds = kinds.unwrap_or_default();
         format!("--secs {}{modes}{kinds}", self.options.seconds)
+    }
+
+    fn features(&self) -> Features {
+        let modes = [
+            self.plain,
+            self.dense,
+            self.planted,
+            self.bug.is_some(),
+            self.members,
+            self.moves,
+            self.compaction,
+            self.transactions,
+            self.queues,
+            self.mirrors,
+            self.buckets,
+            self.distance,
+            self.boundaries,
+            self.faults.is_some(),
+        ];
+        if !self.features.is_empty() {
+            Features::Named(self.features.iter().copied().collect())
+        } else if modes.contains(&true) {
+            Features::OfMode
+        } else {
+            Features::Drawn
+        }
     }
 
     /// Reads the command line, or exits.
@@ -194,6 +237,7 @@ impl Arguments {
         }
         (this.jobs, this.every) = (this.jobs.max(1), this.every.max(1));
         this.options = SwarmOptions {
+            features: this.features(),
             seconds: this.secs,
             faults: !this.calm,
             story: this.replay.is_some(),

@@ -85,6 +85,14 @@ fn print_report(report: &SwarmReport, wall_millis: u128) {
             "seed {}: VIOLATION of \"{}\" at {} ms: {}",
             report.seed, violation.invariant, violation.at_millis, violation.detail
         );
+        let features: Vec<_> = report
+            .counters
+            .keys()
+            .filter_map(|name| name.strip_prefix("feature: "))
+            .collect();
+        if !features.is_empty() {
+            println!("seed {} has --features {}", report.seed, features.join(","));
+        }
     }
 }
 

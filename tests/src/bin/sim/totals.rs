@@ -68,7 +68,9 @@ impl Totals {
     fn missed(&self, options: &SwarmOptions) -> Vec<Mark> {
         let missed = |mark: &Mark| !self.counters.contains_key(&mark.counter());
         let of_members = Mark::OF_MEMBERS.into_iter().filter(|_| options.members);
-        let basic: &[Mark] = if options.compaction {
+        let basic: &[Mark] = if options.is_mixed() {
+            &Mark::OF_MIXES
+        } else if options.compaction {
             &Mark::OF_COMPACTION
         } else if options.buckets {
             &Mark::OF_BUCKETS

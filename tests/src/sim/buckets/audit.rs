@@ -9,6 +9,7 @@ use rivven_isr::{OffsetRequest, OffsetTarget};
 use rivven_metadata::ClusterState;
 
 use crate::compacted::Broken;
+use crate::sim::checks::final_logs::values;
 use crate::sim::checks::isolation::CommittedRead;
 use crate::sim::checks::transactions::stable_position;
 use crate::sim::state::context::RunContext;
@@ -90,6 +91,12 @@ impl Expected<'_> {
                         found.from, found.next
                     ),
                 ));
+            }
+            for (offset, value) in values(&found)? {
+                let acked_at = self.ctx.history().seen(*input).acked.get(&value).copied();
+                if acked_at.is_some_and(|at| at != offset) {
+                    return Err((WHOLE, format!("{input} has {value:?} at {offset}")));
+                }
             }
             positions.push(position);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{Offset, PartitionId, RecordBatch, split_stored_batches};
+use rivven_core_types::{LogError, Offset, PartitionId, RecordBatch, split_stored_batches};
 use rivven_isr::{CleanerConfig, PartitionStatus, ReadResult, ReplicaRole};
 use tokio::task::JoinSet;
 
@@ -163,6 +163,17 @@ fn read_replica(ctx: &RunContext, node: usize, status: &PartitionStatus) -> Resu
     Ok(batches.iter().map(RecordBatch::record_count).sum())
 }
 
+fn reads_as_corrupt(ctx: &RunContext, node: usize, status: &PartitionStatus) -> bool {
+    let disk = ctx.cluster().nodes[node].disk.clone();
+    let stored = stored_batches(
+        &disk,
+        LOGS.as_ref(),
+        status.partition,
+        status.high_watermark,
+    );
+    matches!(stored, Err(LogError::Corrupt { .. }))
+}
+
 /// Reads every replica, and describes the first that is not completely cleaned.
 fn find_uncleaned(ctx: &RunContext) -> Option<String> {
     let mut first = None;
@@ -173,7 +184,12 @@ fn find_uncleaned(ctx: &RunContext) -> Option<String> {
         let (survivors, end) = wanted?;
         let problem = match read_replica(ctx, node, &status) {
             // Injected corruption that no read has detected yet, and that any read would detect.
-            Err(_) if is_damaged(ctx, node, status.partition) => continue,
+            Err(_)
+                if is_damaged(ctx, node, status.partition)
+                    && reads_as_corrupt(ctx, node, &status) =>
+            {
+                continue;
+            }
             Err(error) => error,
             Ok(_) if status.high_watermark.get() != end => format!("{status:?} is not at {end}"),
             Ok(records) if records == survivors as u64 => continue,
@@ -218,6 +234,7 @@ pub(crate) fn counters(metrics: &CleanerMetrics) -> Vec<(String, u64)> {
         "cleanings: done" => (Mark::LogCleaned.counter(), count),
         "cleanings: key_map_full" => (Mark::KeyMapFull.counter(), count),
         "truncations: missed_tombstones" => (Mark::MissedTombstones.counter(), count),
+        "moves: repair" => (Mark::RepairBegun.counter(), count),
         _ => (name, count),
     };
     metrics.counts().into_iter().map(rename).collect()

@@ -19,6 +19,7 @@ use rivven_segment_log::{SegmentLogConfig, SegmentLogStore, dump_bytes_from, ins
 use super::health::{is_healthy, replicated};
 use crate::sim::state::context::{Node, RunContext};
 use crate::sim::state::marks::Mark;
+use crate::sim::state::transaction_history::Output;
 use crate::sim::world::cluster::{LOG_JOURNAL_BYTES, LOGS};
 
 /// The replicas on one running node.
@@ -46,9 +47,10 @@ pub(crate) fn check_replicas(ctx: &RunContext) {
     };
     let rollback = *ctx.rollback();
     let rolled_back = rollback.and_then(|_| ctx.node_with_lost_data());
+    let only = ctx.history().rolled_back;
     let mut is_behind = false;
     for copy in known(ctx, &state, &running) {
-        if rolled_back == Some(copy.node) {
+        if rolled_back == Some(copy.node) && only.is_none_or(|id| id == copy.record.id) {
             // It cannot know what it lacks until it meets the other replicas.
             is_behind |= !copy.has_all;
         } else if copy.is_electable && !copy.has_all {
@@ -142,7 +144,7 @@ fn gather(ctx: &RunContext) -> Vec<NodeReplicas> {
                 seen.committed = seen.committed.max(status.high_watermark);
             }
             // Only such a log never removes a committed record.
-            let keeps_all = !seen.sent.is_empty() && seen.compacted.is_none();
+            let keeps_all = !seen.sent.is_empty() && seen.compacted.is_none() && !seen.is_tiered;
             if keeps_all && status.role != ReplicaRole::Offline {
                 let end = status.durable_end.min(status.high_watermark);
                 let key = (node.number, status.partition);
@@ -222,7 +224,8 @@ pub(crate) fn durable_ends(ctx: &RunContext, n: usize) -> Vec<(PartitionId, Offs
         let partition = status.partition;
         // The log of a deleted or moved replica may be gone already.
         let is_own = state.partition(&partition)?.is_replica(local?.id);
-        if !is_own || status.corrupt || is_damaged(ctx, n, partition) {
+        let is_spoilt = status.corrupt && ctx.node_with_lost_data() == Some(n);
+        if !is_own || is_spoilt || is_damaged(ctx, n, partition) {
             return None;
         }
         let end = if is_blown || status.role == ReplicaRole::Offline {
@@ -278,12 +281,15 @@ pub(crate) fn check_durable(
     }
 }
 
-/// Whether the stored log of an operator's topic starts at the committed offset `end`. A new log
+/// Whether the stored log of a topic that deletes records starts at the committed offset `end`. A new log
 /// start is on disk before the replica reports it.
 fn is_trimmed_to(ctx: &RunContext, disk: &MemVfs, partition: PartitionId, end: Offset) -> bool {
     let logs = inspect(disk, LOGS.as_ref(), false).unwrap_or_default();
     let log = logs.iter().find(|log| log.partition == partition);
     let mut history = ctx.history();
+    let output = history.transactions.outputs.get(&partition).copied();
     let seen = history.seen(partition);
-    seen.sent.is_empty() && end <= seen.committed && log.is_some_and(|log| log.log_start == end)
+    let keeps_start = matches!(output, Some(Output::Plain | Output::Compacted))
+        || !seen.sent.is_empty() && !seen.is_tiered;
+    !keeps_start && end <= seen.committed && log.is_some_and(|log| log.log_start == end)
 }

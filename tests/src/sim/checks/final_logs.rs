@@ -1,12 +1,16 @@
-//! The final check of the partitions that the clients write. It reads the disks directly.
+//! The final check of the partitions that the clients write. It reads the disks directly, except for tiered ones.
+
+use std::time::Duration;
 
 use rivven_core_types::test_util::MemVfs;
-use rivven_core_types::{LogError, PartitionId};
+use rivven_core_types::{LogError, Offset, PartitionId};
+use tokio::time::{sleep, timeout};
 
 use super::durability::is_damaged;
+use super::isolation::CommittedRead;
 use crate::compacted::Broken;
-use crate::sim::state::context::RunContext;
-use crate::sim::state::history::{check_log, records};
+use crate::sim::state::context::{RECOVERY_LIMIT, RunContext};
+use crate::sim::state::history::{Value, check_log, records};
 use crate::sim::world::cluster::LOGS;
 use crate::sim::world::stored::stored_batches;
 
@@ -16,6 +20,48 @@ pub(crate) fn check_logs(ctx: &RunContext, partitions: &[PartitionId]) {
             ctx.violate(invariant, detail);
         }
     }
+}
+
+pub(crate) async fn check_tiered_logs(ctx: &RunContext, partitions: &[PartitionId]) {
+    for partition in partitions {
+        let Ok(read) = timeout(RECOVERY_LIMIT, read_whole(ctx, *partition)).await else {
+            return ctx.violate("a log can be read", ctx.label(*partition));
+        };
+        let checked = values(&read)
+            .and_then(|log| check_log(*partition, ctx.history().seen(*partition), &log));
+        if let Err((invariant, detail)) = checked {
+            ctx.violate(invariant, detail);
+        }
+    }
+}
+
+/// Only the leader serves the records in the bucket.
+async fn read_whole(ctx: &RunContext, partition: PartitionId) -> CommittedRead {
+    loop {
+        for node in ctx.running() {
+            let end = ctx.history().seen(partition).committed;
+            if let Ok(read) =
+                CommittedRead::from_offset(&node.coordinator, partition, Some(Offset::ZERO)).await
+                && read.next >= end
+            {
+                return read;
+            }
+        }
+        sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// The records of a partition that is written outside transactions.
+pub(crate) fn values(read: &CommittedRead) -> Result<Vec<(Offset, Value)>, Broken> {
+    let mut log = Vec::new();
+    for (offset, (_, text)) in &read.records {
+        let value = text
+            .as_ref()
+            .and_then(|text| Value::decode(text.as_bytes()));
+        let record = Offset::new(*offset).ok().zip(value);
+        log.push(record.ok_or_else(|| ("no phantom record", format!("{text:?} at {offset}")))?);
+    }
+    Ok(log)
 }
 
 /// The disks of the nodes that hold a partition.

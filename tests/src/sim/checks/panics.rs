@@ -5,13 +5,6 @@ use std::cell::RefCell;
 use std::panic::PanicHookInfo;
 use std::sync::Once;
 
-/// Libraries that are expected to panic. openraft does so in builds with assertions, and the
-/// supervisor rebuilds its core. redb does so on some kinds of corruption, which the writer treats
-/// as a disk failure.
-const EXPECTED: [&str; 2] = ["/openraft-", "/redb-"];
-/// Nothing restarts a replication task of openraft.
-const UNSUPERVISED: &str = "/src/replication/";
-
 thread_local! {
     /// The panics of this thread's current run, if there is one.
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
@@ -36,14 +29,9 @@ impl Collector {
         Self
     }
 
-    /// The locations of unexpected panics, and the number of all panics.
-    pub(crate) fn read(&self) -> (Vec<String>, usize) {
-        let all = PANICS.with_borrow(|panics| panics.clone().unwrap_or_default());
-        let count = all.len();
-        let expected = |place: &String| {
-            EXPECTED.iter().any(|library| place.contains(library)) && !place.contains(UNSUPERVISED)
-        };
-        (all.into_iter().filter(|p| !expected(p)).collect(), count)
+    /// The location and the message of the first panic.
+    pub(crate) fn first(&self) -> Option<String> {
+        PANICS.with_borrow(|panics| panics.as_ref()?.first().cloned())
     }
 }
 

@@ -20,7 +20,17 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// All transactions must have ended.
 pub(crate) async fn check_at_end(ctx: &RunContext, inputs: &[PartitionId]) {
     let mut all = ctx.history().transactions.outputs.clone();
-    all.extend(inputs.iter().map(|input| (*input, Output::Plain)));
+    for input in inputs {
+        let is_tiered = ctx.history().seen(*input).is_tiered;
+        all.insert(
+            *input,
+            if is_tiered {
+                Output::Tiered
+            } else {
+                Output::Plain
+            },
+        );
+    }
     eventually(ctx, || check_state(ctx, &all)).await;
     for (partition, kind) in all.into_iter().filter(|(_, kind)| kind.starts_at_zero()) {
         // A read may meet a leader change, and a confirmation may still be on its way.

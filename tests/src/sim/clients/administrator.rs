@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rivven_coordinator::NewTopic;
 use rivven_core_types::{NodeName, PartitionId, Rng, TopicId, TopicName};
-use rivven_metadata::Configs;
+use rivven_metadata::{ConfigChange, ConfigOperation, ConfigResource, Configs};
 use tokio::time::timeout;
 
 use crate::sim::checks::observer::OBSERVE_INTERVAL;
@@ -218,4 +218,28 @@ pub(crate) async fn create_topic_with(
     }
     ctx.violate("a topic can be created", last);
     None
+}
+
+/// Sets configs, with retries.
+pub(crate) async fn set_configs(ctx: &RunContext, resource: ConfigResource, configs: Configs) {
+    let mut change = ConfigChange::default();
+    for (key, value) in configs {
+        change = change.with(key, ConfigOperation::Set(value));
+    }
+    let until = tokio::time::Instant::now() + RECOVERY_LIMIT;
+    let mut last = "no node is running".to_owned();
+    while tokio::time::Instant::now() < until {
+        if let Some(node) = ctx.running().into_iter().next() {
+            match node
+                .coordinator
+                .alter_configs(resource.clone(), change.clone(), DEADLINE)
+                .await
+            {
+                Ok(()) => return,
+                Err(error) => last = error.to_string(),
+            }
+        }
+        tokio::time::sleep(OBSERVE_INTERVAL).await;
+    }
+    ctx.violate("configs can be set", last);
 }

@@ -21,13 +21,14 @@ use crate::sim::checks::queues::{DELIVERY_LIMIT, GROUP};
 use crate::sim::state::context::{Node, RunContext};
 
 const MEMBERS: u64 = 5;
-const TOPICS: [&str; 6] = [
+const TOPICS: [&str; 7] = [
     "topic-0",
     "plain",
     "table",
     "trimmed",
     "recreated",
     "tiered",
+    "archived",
 ];
 const LOCK_MILLIS: u64 = 1_000;
 const MAX_WAIT: Duration = Duration::from_millis(200);

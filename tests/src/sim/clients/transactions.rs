@@ -45,11 +45,7 @@ pub(crate) async fn start(
     actors.spawn(configure_cleaners(Arc::clone(ctx), compaction.cleaner()));
     actors.spawn(compare_states(Arc::clone(ctx)));
     let short_segments = configs(&[("segment.ms", "2000")]);
-    let tiered = configs(&[
-        ("segment.ms", "1000"),
-        ("remote.storage.enable", "true"),
-        ("local.retention.ms", "500"),
-    ]);
+    let tiered = tiered_configs();
     let mut outputs = Vec::new();
     for (name, output, configs) in [
         ("plain", Output::Plain, &short_segments),
@@ -93,6 +89,15 @@ pub(crate) async fn start(
         actors.spawn(Processor::new(ctx, partition, writes_tombstones).run());
     }
     Some(outputs)
+}
+
+/// The configs of a topic whose records soon leave the disks.
+pub(crate) fn tiered_configs() -> Configs {
+    configs(&[
+        ("segment.ms", "1000"),
+        ("remote.storage.enable", "true"),
+        ("local.retention.ms", "500"),
+    ])
 }
 
 fn configs(pairs: &[(&str, &str)]) -> Configs {

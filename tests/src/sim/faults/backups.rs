@@ -38,23 +38,27 @@ pub(crate) fn remembered_generation(disk: &MemVfs, n: usize) -> Option<u64> {
     generation(disk, &format!("peer = node-{} ", n + 1))
 }
 
+/// Whether the backup is of the member that node `n` is now.
+pub(super) fn has_identity_of(ctx: &RunContext, n: usize, backup: &MemVfs) -> bool {
+    let identity = read(backup, "IDENTITY");
+    identity.is_some() && identity == read(&ctx.cluster().nodes[n].disk, "IDENTITY")
+}
+
 /// Whether every other node has durably stored a later generation of node `n` than the backup has.
 /// Only then is the cluster guaranteed to detect the backup.
 pub(crate) fn is_recognisable(ctx: &RunContext, n: usize, backup: &MemVfs) -> bool {
+    let is_own = has_identity_of(ctx, n, backup);
     let cluster = ctx.cluster();
     let copied = generation(backup, "generation = ").unwrap_or(0);
     // The newest value may not be durable yet, but the one before it is.
     let remembers = |disk| remembered_generation(disk, n).is_some_and(|seen| seen > copied + 1);
     let others = cluster.nodes.iter().enumerate();
     let mut others = others.filter(|(other, node)| *other != n && node.in_service);
-    let identity = read(backup, "IDENTITY");
-    identity.is_some()
-        && identity == read(&cluster.nodes[n].disk, "IDENTITY")
-        && others.all(|(_, node)| remembers(&node.disk))
+    is_own && others.all(|(_, node)| remembers(&node.disk))
 }
 
 /// A copy of the disk of node `n`, unless it is corrupt.
-fn back_up(ctx: &RunContext, n: usize) -> Option<MemVfs> {
+pub(super) fn back_up(ctx: &RunContext, n: usize) -> Option<MemVfs> {
     let backup = ctx.cluster().nodes[n].disk.copy().restart_process();
     backup.heal();
     (!backup.is_damaged(Path::new("/data"))).then_some(backup)

@@ -167,7 +167,8 @@ pub(crate) fn restart_after(ctx: &Arc<RunContext>, n: usize, down: Duration) {
 pub(crate) async fn start(ctx: &RunContext, n: usize) {
     let boot = {
         let mut cluster = ctx.cluster();
-        if cluster.nodes[n].is_up() || !cluster.nodes[n].in_service {
+        let node = &cluster.nodes[n];
+        if node.is_up() || !node.in_service || node.is_held_down {
             return;
         }
         cluster.begin_boot(n)

@@ -67,6 +67,8 @@ pub(crate) struct PartitionHistory {
     pub(crate) read: BTreeMap<Offset, Value>,
     /// The greatest high watermark that any node has had.
     pub(crate) committed: Offset,
+    /// Whether its older records leave the disks for the bucket.
+    pub(crate) is_tiered: bool,
     /// Whether an operator has asked for a truncation of this mirror, and has not seen it caught up since.
     pub(crate) may_be_truncated: bool,
     /// The epoch of the last such truncation. `committed` counts from there.
@@ -98,6 +100,8 @@ pub(crate) struct History {
     /// The end of the records that each replica has reported as both committed and durable, with
     /// the process instance that reported it.
     pub(crate) promised: BTreeMap<(usize, PartitionId), (u64, Offset)>,
+    /// The partition that the last rollback of logs affects, unless it affects all.
+    pub(crate) rolled_back: Option<PartitionId>,
     pub(crate) queue: crate::queue_history::QueueHistory,
     pub(crate) transactions: TransactionHistory,
     pub(crate) groups: BTreeMap<GroupId, GroupHistory>,

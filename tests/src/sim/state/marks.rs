@@ -183,6 +183,14 @@ pub enum Mark {
     LossAccepted,
     /// An unclean election lost the marker of a tiered transaction.
     TieredMarkerLost,
+    /// The balancer began to replace a replica.
+    RepairBegun,
+    /// All nodes of a rack went down.
+    RackLost,
+    /// A node got `backup restore` in the middle of a run.
+    NodeRestored,
+    /// All running nodes did.
+    ClusterRestored,
 }
 
 impl Mark {
@@ -294,6 +302,20 @@ impl Mark {
         Self::BackupLostItsTopic,
         Self::LossAccepted,
         Self::TieredMarkerLost,
+    ];
+
+    /// The marks that a campaign with drawn features must hit, instead of [`Self::ALL`].
+    pub const OF_MIXES: [Self; 10] = [
+        Self::LogCleaned,
+        Self::ReadFromBucket,
+        Self::EarlierBackupRestored,
+        Self::FailedOver,
+        Self::RepairBegun,
+        Self::RackLost,
+        Self::NodeRestored,
+        Self::ClusterRestored,
+        Self::RecordsMoved,
+        Self::NodeJoined,
     ];
 
     /// Its name among the counters of a run.

@@ -1,8 +1,12 @@
 //! What a run does, apart from what its seed draws.
 
+use super::features::{Feature, Features};
+
 /// The options of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SwarmOptions {
+    /// Unless they are those of a mode, they replace `members`, `moves` and the options from `compaction` to `buckets`.
+    pub features: Features,
     /// Simulated seconds with faults. If too little has happened by then, the run continues with no
     /// faults except the crashes that it still needs.
     pub seconds: u64,
@@ -44,6 +48,7 @@ pub struct SwarmOptions {
 impl Default for SwarmOptions {
     fn default() -> Self {
         Self {
+            features: Features::OfMode,
             seconds: 30,
             faults: true,
             story: false,
@@ -63,9 +68,51 @@ impl Default for SwarmOptions {
 }
 
 impl SwarmOptions {
+    /// These options, with the features that `seed` has.
+    pub(super) fn for_seed(&self, seed: u64) -> Self {
+        let features = match &self.features {
+            Features::OfMode => return self.clone(),
+            Features::Drawn => Feature::draw(seed),
+            Features::Named(features) => features.clone(),
+        };
+        Self {
+            members: features.contains(&Feature::Members),
+            moves: features.contains(&Feature::Moves),
+            compaction: features.contains(&Feature::Compaction),
+            transactions: features.contains(&Feature::Transactions),
+            queues: features.contains(&Feature::Queues),
+            mirrors: features.contains(&Feature::Mirrors),
+            buckets: false,
+            features: Features::Named(features),
+            ..self.clone()
+        }
+    }
+
+    /// Whether the run combines features, and this is one of them.
+    pub(super) fn mixes_in(&self, feature: Feature) -> bool {
+        matches!(&self.features, Features::Named(features) if features.contains(&feature))
+    }
+
+    /// Whether the run combines features, instead of having a fixed mode.
+    pub const fn is_mixed(&self) -> bool {
+        !matches!(self.features, Features::OfMode)
+    }
+
+    pub(super) fn has_groups(&self) -> bool {
+        self.has_usual_clients() || self.mixes_in(Feature::Groups)
+    }
+
+    pub(super) fn has_tiering(&self) -> bool {
+        self.buckets || self.mixes_in(Feature::Tiering)
+    }
+
+    pub(super) fn has_backups(&self) -> bool {
+        self.buckets || self.mixes_in(Feature::Backups)
+    }
+
     /// Whether the clients are the usual ones, which include group members and compact nothing.
     pub(super) const fn has_usual_clients(&self) -> bool {
-        !self.compaction && !self.transactions && !self.mirrors
+        !self.is_mixed() && !self.compaction && !self.transactions && !self.mirrors
     }
 
     pub(super) const fn has_faults(&self) -> bool {

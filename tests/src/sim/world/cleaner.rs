@@ -86,7 +86,7 @@ pub(crate) fn prompt_cleaner() -> CleanerConfig {
     config
 }
 
-/// Sums the cleanings and truncations of all nodes of a run, by their result or reason.
+/// Sums the cleanings, truncations and moves of all nodes of a run, by their result or reason.
 #[derive(Debug, Default)]
 pub(crate) struct CleanerMetrics(Mutex<BTreeMap<String, Arc<AtomicU64>>>);
 
@@ -111,6 +111,7 @@ impl Recorder for CleanerMetrics {
         let name = match (key.name(), key.labels().next()) {
             ("rivven_isr_cleanings_total", Some(l)) => format!("cleanings: {}", l.value()),
             ("rivven_isr_truncations_total", Some(l)) => format!("truncations: {}", l.value()),
+            ("rivven_balancer_moves_total", Some(l)) => format!("moves: {}", l.value()),
             _ => return Counter::noop(),
         };
         let mut counters = self.0.lock().unpoisoned();

@@ -61,6 +61,8 @@ pub struct SimNode {
     /// Whether it is a member of the cluster, or is joining.
     pub in_service: bool,
     pub(crate) rack: Option<&'static str>,
+    /// Whether an outage keeps it from starting.
+    pub(crate) is_held_down: bool,
     /// The size of its disk, whichever copy of the data is on it.
     disk_bytes: Option<u64>,
     starting: bool,
@@ -81,6 +83,7 @@ impl SimNode {
             lost_power_in_change: false,
             in_service: false,
             rack: None,
+            is_held_down: false,
             disk_bytes: None,
             starting: false,
             threads: Arc::new(DiskThreads::new(Arc::clone(&pace), scope.clone())),

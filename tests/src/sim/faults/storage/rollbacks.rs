@@ -30,10 +30,11 @@ pub(super) async fn roll_back(
     if older.is_damaged(LOGS.as_ref()) {
         return;
     }
-    let mut paths: Vec<_> = partitions.iter().map(|p| format!("{LOGS}/{p}")).collect();
-    rng.shuffle(&mut paths);
-    let path = paths.pop().filter(|_| rng.below(2) == 0);
-    let path = PathBuf::from(path.unwrap_or_else(|| LOGS.to_owned()));
+    let mut partitions = partitions.to_vec();
+    rng.shuffle(&mut partitions);
+    let only = partitions.pop().filter(|_| rng.below(2) == 0);
+    let mut path = PathBuf::from(LOGS);
+    path.extend(only.map(|partition| partition.to_string()));
     let (stops_all, is_clean) = (rng.below(2) == 0, rng.below(2) == 0);
     ctx.wait(up_to(&mut rng, 6_000), RunContext::is_calm).await;
     let is_whole = |ctx: &RunContext| {
@@ -48,6 +49,7 @@ pub(super) async fn roll_back(
     // The order of the stops decides who is left in the ISR.
     rng.shuffle(&mut victims);
     ctx.begin_rollback(n);
+    ctx.history().rolled_back = only;
     if is_clean {
         let mut stops = JoinSet::new();
         for node in victims.clone() {
