@@ -39,7 +39,8 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         files::write(&whole_api.join(json_name(package)), &api.to_string())?;
     }
     let mut report = Report::new("semver");
-    for commit in RELEASES {
+    // The latest release has the most items, so a run that is cut short begins there.
+    for commit in RELEASES.into_iter().rev() {
         let released = Workspace::load_at(unpack(commit)?)?;
         let released_api = describe_api(&released, &target, commit)?;
         let is_chosen = |old: &&Package| chosen.is_empty() || chosen.contains(&old.name.as_str());

@@ -9,7 +9,8 @@ use crate::background::LOWEST_PRIORITY;
 use crate::build::{Programs, test_tool};
 use crate::one_build::cargo;
 use crate::planted::{HUNT, PatchedBuild};
-use crate::process::run as run_process;
+use crate::process::{run as run_process, run_lines};
+use crate::released::{RELEASES, build_node};
 use crate::report::Report;
 use crate::workspace::root;
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
 /// The parts of one lane run one after another, and the lanes run at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lane {
-    /// One cluster under a light load.
+    /// Clusters under a light load.
     Endurance,
     /// Real processes, which wait much and must not be starved.
     Processes,
@@ -55,13 +56,20 @@ pub(super) struct Part {
 }
 
 /// In each lane, the parts that cannot be shortened come first.
-pub(super) const PARTS: [Part; 27] = [
+pub(super) const PARTS: [Part; 29] = [
     Part {
         name: "endurance",
         about: "45 minutes of ordinary operation on real processes; fails on loss and on leaks",
         lane: Lane::Endurance,
         minutes: 45,
         run: endurance,
+    },
+    Part {
+        name: "everything",
+        about: "2 hours on real processes with every feature on, from an upgrade to a failover and a restore",
+        lane: Lane::Endurance,
+        minutes: 20,
+        run: everything,
     },
     Part {
         name: "end-to-end",
@@ -142,7 +150,7 @@ pub(super) const PARTS: [Part; 27] = [
     },
     Part {
         name: "coverage",
-        about: "70 fixed seeds, which must reach every mark; 6 with reassignments, 20 with compaction, 20 with transactions",
+        about: "70 fixed seeds, which must reach every mark; 6 with reassignments, 20 with compaction, 20 with transactions, 30 with drawn features",
         lane: Lane::Builds,
         minutes: 6,
         run: seeds::coverage,
@@ -195,6 +203,13 @@ pub(super) const PARTS: [Part; 27] = [
         lane: Lane::Packaging,
         minutes: 15,
         run: |_| consumers::run(&Args::default()),
+    },
+    Part {
+        name: "mixes",
+        about: "500 fresh seeds of the simulated cluster, each with features of its own",
+        lane: Lane::Seeds,
+        minutes: 0,
+        run: seeds::mixed,
     },
     Part {
         name: "seeds",
@@ -292,6 +307,7 @@ fn chaos(options: Options) -> Result<Report, Failure> {
 
 fn shards() -> Result<Report, Failure> {
     let mut build = cargo(&root()?);
+    build.env("RIVVEN_LINK_BENCHES", "1");
     build.args(["build", "--workspace", "--profile", "test"]);
     let programs = Programs::build(build.args(["--bench", "raft", "--bench", "sharded-store"]))?;
     let mut test = Process::new(programs.path("raft")?);
@@ -314,6 +330,30 @@ fn endurance(options: Options) -> Result<Report, Failure> {
     let mut report = Report::new("soak");
     report.check(arguments, outcome.is_ok());
     report.skipped = outcome.skipped;
+    Ok(report)
+}
+
+fn everything(options: Options) -> Result<Report, Failure> {
+    let [.., latest] = RELEASES;
+    let node = std::env::var_os("RIVVEN_NODE")
+        .map_or_else(|| test_tool("rivven-node"), |path| Ok(path.into()))?;
+    let release = std::env::var_os("RIVVEN_RELEASED_NODE")
+        .map_or_else(|| build_node(latest), |path| Ok(path.into()))?;
+    let mut run = compat::python_module("endurance")?;
+    run.arg("--node").arg(node).arg("--release").arg(release);
+    run.arg(format!("--seed={}", options.seed));
+    run.args(
+        options
+            .minutes
+            .map(|minutes| format!("--minutes={minutes}")),
+    );
+    let mut report = Report::new("soak");
+    let ok = run_lines(&mut run, |line| {
+        report
+            .skipped
+            .extend(line.strip_prefix("SKIPPED ").map(str::to_owned))
+    })?;
+    report.check("every feature on", ok);
     Ok(report)
 }
 

@@ -20,14 +20,16 @@ const READ_DOCS: [&str; 6] = [
     "properties",
 ];
 /// The parts that `--minutes` shortens without reporting skipped steps.
-const SHORTENED: [&str; 11] = [
+const SHORTENED: [&str; 13] = [
     "buckets",
     "chaos",
     "demo",
     "endurance",
+    "everything",
     "fuzz",
     "healing",
     "mirrors",
+    "mixes",
     "planted",
     "restores",
     "seeds",

@@ -35,6 +35,10 @@ fn play(
     regressions::record(&root()?, options, &output)
 }
 
+pub(super) fn mixed(options: Options) -> Result<Report, Failure> {
+    fresh_seeds(options, 500, "--secs 30")
+}
+
 pub(super) fn fresh(options: Options) -> Result<Report, Failure> {
     let sim = Simulator::build()?;
     let block = block(options);
@@ -101,17 +105,17 @@ pub(super) fn healing(options: Options) -> Result<Report, Failure> {
 }
 
 pub(super) fn mirrors(options: Options) -> Result<Report, Failure> {
-    fresh_seeds(options, "--secs 40 --mirrors --members")
+    fresh_seeds(options, 200, "--secs 40 --mirrors --members")
 }
 
 pub(super) fn buckets(options: Options) -> Result<Report, Failure> {
-    fresh_seeds(options, "--secs 30 --buckets --members")
+    fresh_seeds(options, 200, "--secs 30 --buckets --members")
 }
 
-fn fresh_seeds(options: Options, mode: &str) -> Result<Report, Failure> {
+fn fresh_seeds(options: Options, count: u64, mode: &str) -> Result<Report, Failure> {
     let sim = Simulator::build()?;
     let block = block(options);
-    Budget::start(options.minutes).repeat(200 / block, |round, report| {
+    Budget::start(options.minutes).repeat(count / block, |round, report| {
         let seeds = (options.seed + round * block, block);
         play(&sim, seeds, mode, report)
     })
@@ -119,7 +123,11 @@ fn fresh_seeds(options: Options, mode: &str) -> Result<Report, Failure> {
 
 pub(super) fn coverage(options: Options) -> Result<Report, Failure> {
     type Step = fn(&Simulator, &mut Report) -> Result<(), Failure>;
-    let steps: [Step; 4] = [
+    let steps: [Step; 5] = [
+        |sim, report| {
+            let output = sim.play_once("--seed 1 --seeds 30 --secs 30 --marks", report)?;
+            regressions::record(&root()?, "--secs 30", &output)
+        },
         |sim, report| play(sim, (1, 6), "--secs 60 --moves", report),
         |sim, report| {
             let output = sim.play_twice(

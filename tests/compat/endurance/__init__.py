@@ -1,0 +1,1 @@
+"""Hours of operation with every feature on. `cargo xtask soak everything` runs it."""

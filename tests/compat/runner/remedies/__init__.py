@@ -1,0 +1,1 @@
+"""Each scenario causes a finding, follows its advice as printed, and sees it end."""
