@@ -52,6 +52,13 @@ pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId<u64>, Me
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Command(pub(crate) Bytes);
 
+impl Command {
+    /// A proposal may be a slice of a connection's buffer. The log's cache would keep that whole buffer, and count only the slice.
+    pub(crate) fn copy_of(proposal: &[u8]) -> Self {
+        Self(Bytes::copy_from_slice(proposal))
+    }
+}
+
 impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())

@@ -80,7 +80,7 @@ impl RaftHandle {
             .map_err(|_| ProposeError::Overloaded)?;
         let write = async {
             instance.rest.wake_for_write(&instance.raft).await;
-            instance.raft.client_write(Command(command)).await
+            instance.raft.client_write(Command::copy_of(&command)).await
         };
         match timeout(deadline, write).await {
             Ok(Ok(written)) => Ok(done(written.log_id, written.data)),
@@ -134,9 +134,12 @@ impl RaftHandle {
         let mut outcomes = Vec::with_capacity(count);
         let wait = async {
             instance.rest.wake_for_write(&instance.raft).await;
-            let written = instance
-                .raft
-                .client_write_many(commands.into_iter().map(Command), WriteOption::default());
+            let written = instance.raft.client_write_many(
+                commands
+                    .into_iter()
+                    .map(|command| Command::copy_of(&command)),
+                WriteOption::default(),
+            );
             let mut written = written.await.map_err(unknown)?;
             while let Some(one) = written.next().await {
                 outcomes.push(match one {

@@ -312,3 +312,19 @@ async fn an_application_shares_the_endpoint() {
     let response = endpoint.call(&name("b"), request).await.unwrap();
     assert_eq!(response.body, "hello c");
 }
+
+#[tokio::test]
+async fn the_log_does_not_keep_the_buffer_that_a_command_came_in() {
+    let hosts = Hosts::default();
+    let mut nodes = hosts.start_three().await;
+    leader_first(&mut nodes).await;
+    let command = put("1");
+    let buffer = Bytes::from([&command[..], &[0; 4096]].concat());
+    let slice = || buffer.slice(..command.len());
+    nodes[0].propose(slice()).await.unwrap();
+    nodes[0]
+        .propose_batch(vec![slice(), slice()])
+        .await
+        .unwrap();
+    assert!(buffer.is_unique());
+}
