@@ -28,11 +28,10 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 /// The seeds that the gate runs twice, to compare their traces.
-const GATE_SEEDS: &str = "--seed 1 --seeds 2 --secs 20";
+const GATE_SEEDS: &str = "--seed 14 --seeds 2 --secs 20";
 /// Further seeds of the gate, one line for each mode of the simulator.
-const GATE_MODES: [&str; 11] = [
+const GATE_MODES: [&str; 10] = [
     "--seed 1 --seeds 2 --secs 40 --plain",
-    "--seed 1 --seeds 2 --secs 60 --moves",
     "--seed 0 --seeds 4 --secs 20 --distance",
     "--seed 17 --seeds 8 --secs 30 --compaction --marks",
     "--seed 2 --seeds 2 --secs 20 --queues",

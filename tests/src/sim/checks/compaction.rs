@@ -135,8 +135,11 @@ fn replicas(ctx: &RunContext) -> Vec<(usize, PartitionStatus)> {
         for status in statuses.into_iter().flatten() {
             let mut history = ctx.history();
             let seen = history.seen(status.partition);
+            if seen.compacted.is_none() {
+                continue;
+            }
             seen.committed = seen.committed.max(status.high_watermark);
-            if seen.compacted.is_some() && status.role != ReplicaRole::Offline {
+            if status.role != ReplicaRole::Offline {
                 found.push((node.number, status));
             }
         }
