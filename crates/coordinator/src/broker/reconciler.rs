@@ -156,7 +156,8 @@ impl Reconciler {
             };
             let kept = self.expire_kept().await;
             let noted = kept.map(|kept| lock(&self.leftovers).kept = kept);
-            let outcome = outcome.and(noted);
+            let deleted = self.blocking(Self::delete_removed).await;
+            let outcome = outcome.and(noted).and(deleted);
             let failure = outcome.err().map(|error| error.to_string());
             if let Some(error) = &failure {
                 tracing::warn!(
@@ -185,6 +186,11 @@ impl Reconciler {
         let mut found = self.logs.store().list()?;
         found.retain(|id| self.replication.status(*id).is_none());
         Ok(found)
+    }
+
+    /// The store does not list a removed log, so only this shows that its files cannot be deleted.
+    fn delete_removed(&self) -> Result<(), LogError> {
+        self.logs.store().removal_job().map_or(Ok(()), |job| job())
     }
 
     /// Goes on after a failure, and returns the first error.

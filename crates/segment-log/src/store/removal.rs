@@ -93,10 +93,6 @@ impl Removals {
         context: &LogContext,
         partition: PartitionId,
     ) -> Result<bool, LogError> {
-        if self.has_failed(partition) {
-            // A caller that still finds the log must learn why it stays.
-            self.finish(context, partition)?;
-        }
         let marked = self.write_mark(context, partition);
         let mut delayed = self.0.delayed.lock().unpoisoned();
         let _has_changed = match &marked {
