@@ -67,6 +67,8 @@ struct Store {
     recovered: Mutex<BTreeMap<PartitionId, Recovered>>,
     /// `None` until [`LogStore::remember_stored`] is called.
     stored_logs: Mutex<Option<StoredLogs>>,
+    /// The new logs that `stored_logs` lacks so far. None of them is opened before it is listed.
+    unlisted: Mutex<BTreeSet<PartitionId>>,
     positions: Positions,
     scrubbed: ScrubProgress,
     headroom: Headroom,
@@ -145,6 +147,7 @@ impl SegmentLogStore {
             prepared: Prepared::default(),
             recovered: Mutex::default(),
             stored_logs: Mutex::default(),
+            unlisted: Mutex::default(),
             positions,
             scrubbed,
             headroom,
@@ -228,6 +231,10 @@ impl SegmentLogStore {
             self.context().journal.leave(partition, false)?;
         }
         let (log, mut cut_bytes) = SegmentLog::open(self.context(), partition, initial)?;
+        let is_unlisted = self.unlisted().contains(&partition);
+        if is_unlisted {
+            self.update_stored_logs(Entry::Stored, &[partition])?;
+        }
         // `initial.lazy` is set only for a log that is being created, which has nothing to lose.
         let unclean = self.0.after_unclean_stop.load(Ordering::Acquire) && !initial.lazy;
         if unclean && log.is_lazy() && cut_bytes == 0 {
@@ -238,7 +245,19 @@ impl SegmentLogStore {
         Ok((log, cut_bytes))
     }
 
-    /// Records in `STORED-LOGS` that logs are about to be created, or have been removed.
+    /// Call it before the directories of new logs are created.
+    fn begin_creation(&self, partitions: &[PartitionId]) -> Result<(), LogError> {
+        if self.stored_logs().is_none() {
+            return Ok(());
+        }
+        // Make the removal of an earlier log's position durable first, so that the new log is
+        // not mistaken for an older copy of that log.
+        self.positions().sync_decreases()?;
+        self.unlisted().extend(partitions);
+        Ok(())
+    }
+
+    /// Records in `STORED-LOGS` that logs have been created or removed.
     fn update_stored_logs(&self, entry: Entry, partitions: &[PartitionId]) -> Result<(), LogError> {
         let mut list = self.stored_logs();
         let Some(list) = list.as_mut() else {
@@ -248,14 +267,16 @@ impl SegmentLogStore {
             for partition in partitions {
                 self.positions().forget(*partition);
             }
-        } else {
-            // Make the removal of an earlier log's position durable first, so that the new log is
-            // not mistaken for an older copy of that log.
-            self.positions().sync_decreases()?;
         }
         let path = self.stored_logs_path();
         list.compact(self.vfs(), &path)?;
-        Ok(list.add_all(self.vfs(), &path, entry, partitions)?)
+        list.add_all(self.vfs(), &path, entry, partitions)?;
+        self.unlisted().retain(|it| !partitions.contains(it));
+        Ok(())
+    }
+
+    fn unlisted(&self) -> MutexGuard<'_, BTreeSet<PartitionId>> {
+        self.0.unlisted.lock().unpoisoned()
     }
 
     pub(crate) fn context(&self) -> &LogContext {

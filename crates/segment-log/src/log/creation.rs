@@ -1,9 +1,9 @@
 //! Creates the directories of new logs.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, VfsFile as _};
+use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, Vfs, VfsFile as _};
 
 use super::directory::LogContext;
 use crate::disk::errors::corrupt;
@@ -59,13 +59,19 @@ pub(super) fn load_or_create(
         return Ok(meta);
     }
     vfs.create_dir_all(&dir)?;
+    check_unused(vfs, &dir)?;
+    create_directories(context, &[(partition, initial.clone())])?;
+    Ok(initial.meta(partition))
+}
+
+/// Fails unless a directory without `meta` has only what an interrupted creation leaves.
+pub(crate) fn check_unused(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
     let is_foreign = |path: &PathBuf| path.extension().is_none_or(|e| e != "tmp");
-    if let Some(path) = vfs.read_dir(&dir)?.into_iter().find(is_foreign) {
+    if let Some(path) = vfs.read_dir(dir)?.into_iter().find(is_foreign) {
         let what = format!("{} is in a directory without `meta`", path.display());
         return Err(corrupt(Offset::ZERO, &what));
     }
-    create_directories(context, &[(partition, initial.clone())])?;
-    Ok(initial.meta(partition))
+    Ok(())
 }
 
 /// Durably creates the directories of new logs.

@@ -139,7 +139,8 @@ fn scan(
     report: &mut PartitionReport,
 ) -> Result<(), LogError> {
     let Some(meta) = Meta::load(replayed.or(vfs, &dir.join(META)), dir, report.partition)? else {
-        report.problem = Some("there is no `meta`".to_owned());
+        crate::log::creation::check_unused(vfs, dir)?;
+        report.remark = Some("it is empty, as after an interrupted creation".to_owned());
         return Ok(());
     };
     (report.log_start, report.lazy) = (meta.log_start, meta.lazy);

@@ -1,9 +1,9 @@
 //! The `STORED-LOGS` file, which lists the logs that should exist on disk.
 //!
 //! A log that was never written has no directory, and neither has a log whose directory was lost.
-//! Only this list distinguishes them. A log is durably added before its directory is created, and
-//! is taken off the list only after its removal. The list may therefore have a surplus entry, but
-//! never lacks one. The file is stored next to the store's directory, so that it is not lost
+//! Only this list distinguishes them. A log is added after its directory is durable, so that a crash
+//! in between does not look like a loss, and before its first record. It is taken off the list only
+//! after its removal. The file is stored next to the store's directory, so that it is not lost
 //! together with the logs.
 
 use std::collections::BTreeSet;
@@ -52,7 +52,7 @@ pub(crate) struct StoredLogs {
 
 impl StoredLogs {
     /// Reads the list. Returns `None` if it is missing or corrupt, in which case the set of logs is
-    /// unknown. A torn last record is ignored, because its log had not been created yet.
+    /// unknown. A torn last record is ignored, because its log had no records yet.
     pub(crate) fn load(
         vfs: &dyn Vfs,
         path: &Path,

@@ -27,7 +27,7 @@ use crate::log::SegmentLog;
 use crate::log::creation::InitialState;
 use crate::log::idle::IdleLog;
 use crate::state_files::epoch_table::EpochTable;
-use crate::state_files::stored_logs::Entry;
+
 use crate::store::SegmentLogStore;
 
 #[derive(Debug)]
@@ -144,8 +144,7 @@ impl LogOnDemand {
         let gate = self.store.0.prepared.take(self.partition)?;
         let is_prepared = gate.is_some();
         if !is_prepared {
-            self.store
-                .update_stored_logs(Entry::Stored, &[self.partition])?;
+            self.store.begin_creation(&[self.partition])?;
         }
         let initial = InitialState {
             epochs: self.epochs.clone(),

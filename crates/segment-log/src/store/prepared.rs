@@ -55,12 +55,9 @@ impl SegmentLogStore {
                 && matches!(self.is_stored(log.partition), Ok(false))
         };
         let logs: BTreeMap<_, _> = logs.iter().filter(is_new).map(initial_state).gather();
-        // List each group just before it is created. After a crash, a listed log without a
-        // directory counts as lost.
         for some in Vec::from_iter(logs).chunks(MAX_TOGETHER) {
-            let partitions: Vec<_> = some.iter().map(|(partition, _)| *partition).collect();
-            let created = match self.update_stored_logs(Entry::Stored, &partitions) {
-                Ok(()) => create_directories(self.context(), some),
+            let created = match self.create_together(some) {
+                Ok(()) => Ok(()),
                 Err(LogError::Io(error)) => Err(error),
                 // Leave the logs to their first appends. Each of those meets the same error or
                 // succeeds by itself.
@@ -68,6 +65,13 @@ impl SegmentLogStore {
             };
             self.0.prepared.record(some, &created);
         }
+    }
+
+    fn create_together(&self, logs: &[(PartitionId, InitialState)]) -> Result<(), LogError> {
+        let partitions: Vec<_> = logs.iter().map(|(partition, _)| *partition).collect();
+        self.begin_creation(&partitions)?;
+        create_directories(self.context(), logs)?;
+        self.update_stored_logs(Entry::Stored, &partitions)
     }
 }
 

@@ -54,7 +54,7 @@ fn logs_that_are_created_together_share_the_syncs_of_the_list_and_the_parent() {
 }
 
 #[test]
-fn a_power_loss_while_logs_are_created_together_leaves_each_listed_and_intact_or_absent() {
+fn a_power_loss_while_logs_are_created_together_looks_like_no_loss_or_damage() {
     for sync in 0..=u64::from(3 * LOGS) + 6 {
         let vfs = MemVfs::new();
         let before = listing_store(&vfs);
@@ -62,10 +62,13 @@ fn a_power_loss_while_logs_are_created_together_leaves_each_listed_and_intact_or
         let written: Vec<bool> = write_all(&before).iter().map(Result::is_ok).collect();
         let after = store(&vfs.lose_power(&mut Rng::new(sync)));
         let listed = after.remembered().unwrap().expect("the list is intact");
-        assert!(after.list().unwrap().iter().all(|p| listed.contains(p)));
+        assert!(listed.is_subset(&after.list().unwrap().into_iter().collect()));
+        let reports = crate::inspect(after.vfs(), after.dir(), true).unwrap();
+        assert!(reports.iter().all(|it| it.problem.is_none()), "sync {sync}");
         for (new, is_written) in new_logs().into_iter().zip(written) {
             let log = after.open(new.partition).unwrap().log;
             if is_written {
+                assert!(listed.contains(&new.partition));
                 assert_eq!(log.last_epoch(), Some(e(4)), "sync {sync}");
             }
         }

@@ -68,7 +68,7 @@ fn a_lost_directory_stays_on_the_list_until_the_list_is_rewritten() {
 }
 
 #[test]
-fn a_log_is_on_the_list_before_any_of_it_is_on_disk() {
+fn a_log_is_on_the_list_after_its_directory_and_before_its_first_record() {
     for operations in 0..30 {
         let vfs = MemVfs::new();
         let store = store(&vfs);
@@ -80,7 +80,11 @@ fn a_log_is_on_the_list_before_any_of_it_is_on_disk() {
         let vfs = vfs.lose_power(&mut Rng::new(operations));
         let store = crate::tests::store(&vfs);
         let remembered = store.remembered().unwrap().unwrap();
-        if written || !store.list().unwrap().is_empty() {
+        assert!(
+            remembered.len() <= store.list().unwrap().len(),
+            "after {operations}"
+        );
+        if written || store.open(partition()).unwrap().log.log_end() > o(0) {
             assert!(remembered.contains(&partition()), "after {operations}");
         }
     }
@@ -111,7 +115,7 @@ fn only_the_last_record_may_be_torn() {
 }
 
 #[test]
-fn after_a_failed_record_no_log_is_made() {
+fn after_a_failed_record_no_new_log_takes_records() {
     let vfs = with_list();
     let store = store(&vfs);
     store.remember_stored().unwrap();
@@ -123,8 +127,9 @@ fn after_a_failed_record_no_log_is_made() {
     assert!(!append(&mut *store.open(other()).unwrap().log));
     vfs.heal();
     // What the file holds now is unknown.
-    assert!(!append(&mut *store.open(other()).unwrap().log));
-    assert_eq!(store.list().unwrap(), [partition()]);
+    assert!(store.open(other()).is_err());
+    let third = PartitionId::new(partition().topic, 10);
+    assert!(!append(&mut *store.open(third).unwrap().log));
     let file = vfs.open(Path::new(LIST), OpenMode::Read).unwrap();
     assert!(file.len().unwrap() >= 70);
 }
