@@ -50,7 +50,7 @@ pub(crate) fn run(args: BucketArgs, console: Console) -> Result<(), Failure> {
         }
         Action::Accept(change) => confirmed(
             change,
-            "gives up the tiered records and the backups that this bucket lacks",
+            "gives up the backups that this bucket lacks, and counts the tiered records that it lacks as damaged",
         )?
         .change("accept", &[]),
         Action::Skip {

@@ -133,7 +133,10 @@ pub(super) async fn forget(State(admin): State<Admin>, uri: Uri) -> Reply {
 pub(super) async fn accept(State(admin): State<Admin>, uri: Uri) -> Reply {
     Parameters::strict(&uri, &[])?;
     Bucket::of(&admin.coordinator).accept().await?;
-    done(true, "The cluster uses this node's bucket from now on")
+    done(
+        true,
+        "The cluster uses this node's bucket from now on; within a minute, `bucket status` names the records that it lacks",
+    )
 }
 
 /// `POST /bucket/cancel-backup`.

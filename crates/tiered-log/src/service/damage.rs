@@ -110,9 +110,28 @@ pub(super) async fn missing(bucket: Bucket<'_>, manifest: &Manifest) -> Result<V
     Ok(missing.into_iter().map(describe).collect())
 }
 
-/// When the coordinator has last looked at each damaged manifest, and at each damaged place of a chain.
+/// Stores the tiered records for which the bucket lists no object.
+pub(super) async fn note_missing_history(bucket: Bucket<'_>) -> Result<()> {
+    let state = bucket.node.current().await?;
+    let chains = state.chains().copied().collect();
+    let mut found = Vec::new();
+    for (chain, offsets) in bucket.folder().missing(chains).await? {
+        found.push(Damage::missing(
+            &state.named(chain.partition),
+            chain,
+            offsets,
+        ));
+    }
+    note(bucket, found).await
+}
+
 #[derive(Default)]
-pub(super) struct Rechecks(BTreeMap<(u64, Option<[Offset; 2]>), MonoTime>);
+pub(super) struct Rechecks {
+    /// When the coordinator has last looked at each damaged manifest, and at each damaged place of a chain.
+    looks: BTreeMap<(u64, Option<[Offset; 2]>), MonoTime>,
+    /// Whether the history has been listed since the ledger last got room for further damage.
+    has_listed: bool,
+}
 
 impl Rechecks {
     /// Forgets the damage that was mended, or that nothing needs.
@@ -121,11 +140,11 @@ impl Rechecks {
         let ledger = bucket.service().read(&*state)?;
         let now = bucket.node.now();
         let time = bucket.service().time(&ledger);
-        let earlier = std::mem::take(&mut self.0);
+        let earlier = std::mem::take(&mut self.looks);
         let mut is_due = |key, age: Duration| {
             let last = earlier.get(&key).copied();
             let recent = last.filter(|then| now.since(*then) < checking::recheck_pause(age));
-            self.0.insert(key, recent.unwrap_or(now));
+            self.looks.insert(key, recent.unwrap_or(now));
             recent.is_none()
         };
         for (id, age) in ledger.damaged_manifests(time) {
@@ -165,7 +184,14 @@ impl Rechecks {
                     .service()
                     .apply(|ledger, _| ledger.forget_damage(damage))
                     .await?;
+                self.has_listed = false;
             }
+        }
+        if ledger.needs_check() && !self.has_listed {
+            // Damage for which the ledger had no room takes the place of what was mended or given up.
+            ownership::read_marker(bucket).await?;
+            note_missing_history(bucket).await?;
+            self.has_listed = true;
         }
         Ok(())
     }

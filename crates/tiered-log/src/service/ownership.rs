@@ -2,7 +2,7 @@
 //!
 //! The *marker* is created once. A node that does not see it has another bucket than its peers.
 
-use super::{Bucket, DEADLINE, ProblemKind, Result};
+use super::{Bucket, DEADLINE, ProblemKind, Result, damage};
 use crate::ledger::Ledger;
 use crate::obstacle::{lasting, passing};
 use crate::ownership::{LOOK, Ownership};
@@ -31,6 +31,7 @@ impl Bucket<'_> {
     }
 
     /// Accepts this node's bucket as the cluster's, although it lacks what the cluster has stored so far.
+    /// The tiered records that it lacks count as damage, until they are put back or [skipped](Self::skip).
     pub async fn accept(self) -> Result<()> {
         match read_marker(self).await {
             Ok(()) => return Err(lasting("this is the cluster's bucket already")),
@@ -41,6 +42,8 @@ impl Bucket<'_> {
         self.service()
             .apply(|ledger, _| ledger.forget_missing(&stored))
             .await?;
+        // This comes before the marker, so that the call can be repeated after a failure.
+        damage::note_missing_history(self).await?;
         mark(self).await
     }
 

@@ -1,5 +1,6 @@
 """A bucket that is away or damaged. It is a directory here."""
 
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -63,6 +64,34 @@ def skip_an_object(stage: Stage) -> None:
         step = "bucket skip TOPIC -p PARTITION --offset OFFSET"
         advice.follow(step, "--yes", TOPIC="history", PARTITION=0, OFFSET=first)
     operator.expect_numbers("history", [n for n in NUMBERS if not first <= n < end])
+
+
+def _wait_until_unnamed(operator: Operator, name: str) -> None:
+    operator.until(f"no finding names {name}", lambda: name not in str(operator.findings()))
+
+
+@remedy("bucket_damaged")
+def give_up_the_history_of_a_lost_bucket(stage: Stage) -> None:
+    """More partitions lose their history than the list of damage has room for."""
+    topics = [f"history{number}" for number in range(27)]
+    with operating(stage, _node(stage)) as operator:
+        for topic in topics:
+            operator.create(topic, 1, TIERED)
+            operator.add(topic, range(3))
+        for topic in topics:
+            wait_until_tiered(operator, topic)
+        shutil.rmtree(stage.folder / "bucket")
+        operator.run("bucket accept --yes")
+        for _ in topics:
+            advice = operator.finds("bucket_damaged")
+            topic = advice.names(r"(history\d+)-0")
+            step = "bucket skip TOPIC -p PARTITION --offset OFFSET"
+            advice.follow(step, "--yes", TOPIC=topic, PARTITION=0, OFFSET=0)
+            _wait_until_unnamed(operator, f"{topic}-0")
+        operator.run("backup create", (0, 3))
+        operator.run("backup verify")
+    operator.add(topics[-1], [3])
+    operator.expect_numbers(topics[-1], [3])
 
 
 def _take_a_damaged_backup(stage: Stage, operator: Operator) -> None:

@@ -221,7 +221,7 @@ impl Bucket<'_> {
         self.node.change(vec![change]).await?;
         if chain_with(&*self.node.metadata(), id, offset).is_some_and(|chain| !chain.is_hollow()) {
             return Err(passing(
-                "its leader has changed, or it has too many gaps; then give up all earlier records with `topic delete-records`",
+                "its leader has changed, or it has too many gaps; then give up all earlier records with `topic delete-records`, which mirrors follow",
             ));
         }
         Ok(Some(offsets))
