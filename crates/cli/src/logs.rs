@@ -39,10 +39,10 @@ pub(crate) enum LogArgs {
     },
     /// Print the records in segment files, such as those of a log that was set aside or truncated
     ///
-    /// It has the formats of `topic consume`, but names the topic by its id. It also prints the records of
+    /// It has the formats of `topic consume`, but names the topic by its id. Without --committed, it also prints the records of
     /// aborted transactions.
     #[command(after_help = "Examples:
-  rivven-node debug log dump /var/lib/rivven/logs/truncated/NAME --json")]
+  rivven-node debug log dump /var/lib/rivven/logs/truncated/NAME --committed --json")]
     Dump(DumpArgs),
     Salvage(salvage::SalvageArgs),
 }

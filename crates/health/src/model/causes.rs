@@ -110,7 +110,7 @@ causes! {
     LogConflict = "log_conflict", [
         "Stop the node that the finding names. Move the directory that the finding names out of the data directory.",
         "Start the node again. It copies the leader's log.",
-        "Print the moved records with `rivven-node debug log dump DIR --offset N`, where N is the first offset in the \
+        "Print the moved records with `rivven-node debug log dump DIR --committed --offset N`, where N is the first offset in the \
          finding. Produce again those that you need.",
     ];
     /// Partitions have no leader, so they serve no reads or writes.
@@ -176,7 +176,7 @@ causes! {
     /// The copy is in `logs/truncated` in the data directory. The node deletes it after 7 days, when the topic is
     /// deleted, or when the disk is full.
     RecordsTruncated = "records_truncated", [
-        "Read the copy with `rivven-node debug log dump DIR`, and produce again the records that you need. You may then \
+        "Read the copy with `rivven-node debug log dump DIR --committed`, and produce again the records that you need. You may then \
          delete the copy.",
     ], see "operate/troubleshooting.md#reading-kept-records";
     /// A notice: the nodes differ in `access.acls`, so a client's rights depend on the node that it asks.

@@ -88,7 +88,9 @@ def elect_uncleanly_and_read_the_lost_records(stage: Stage) -> None:
         advice = operator.finds("records_truncated")
         [copy] = (nodes.data(3) / "logs/truncated").iterdir()
         expect(
-            "the copy", dumped_numbers(advice, "debug log dump DIR", DIR=copy), list(range(10, 20))
+            "the copy",
+            dumped_numbers(advice, "debug log dump DIR --committed", DIR=copy),
+            list(range(10, 20)),
         )
         advice.says("You may then delete the copy")
         shutil.rmtree(copy)
