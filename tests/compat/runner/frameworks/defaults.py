@@ -32,7 +32,7 @@ class DefaultKafka(Kafka):
 
 
 class DefaultRivven(Rivven):
-    SETTINGS = re.sub(r"  (topic_defaults|session):.*\n", "", Rivven.SETTINGS)
+    SETTINGS = re.sub(r"  (topic_defaults|session|raft):.*\n", "", Rivven.SETTINGS)
 
 
 def describe(cluster: Cluster) -> dict[str, ConfigEntry]:
