@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use rivven_coordinator::ClusterCoordinator;
 use rivven_coordinator::consumer_groups::GroupId;
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{Offset, PartitionId, TopicId, split_stored_batches};
@@ -80,11 +81,7 @@ impl Ledger {
             let on_node = |(rule, detail)| (rule, format!("node {}: {detail}", node.number + 1));
             let state = node.coordinator.cluster_state();
             self.check_topics(&state).map_err(on_node)?;
-            let groups = node.coordinator.groups().applied_state();
-            let mut deleted = self.deleted_groups.iter();
-            if let Some(group) = deleted.find(|group| groups.group(group).is_some()) {
-                return Err(on_node((STAYS_DELETED, format!("{group:?} exists"))));
-            }
+            self.check_groups(&node.coordinator).map_err(on_node)?;
             let disk = ctx.cluster().nodes[node.number].disk.copy();
             let statuses = node.coordinator.replication().map(|r| r.statuses());
             for status in statuses.iter().flatten() {
@@ -102,6 +99,26 @@ impl Ledger {
             }
         }
         Ok(())
+    }
+
+    fn check_groups(&self, node: &ClusterCoordinator) -> Result<(), Broken> {
+        // Only voters replicate the groups. A former one keeps its last state, and does not serve it.
+        let voters = node.raft_status().voters;
+        if voters
+            .iter()
+            .all(|voter| voter.name != node.config().node.name)
+        {
+            return Ok(());
+        }
+        let groups = node.groups().applied_state();
+        match self
+            .deleted_groups
+            .iter()
+            .find(|group| groups.group(group).is_some())
+        {
+            Some(group) => Err((STAYS_DELETED, format!("{group:?} exists"))),
+            None => Ok(()),
+        }
     }
 
     fn check_topics(&self, state: &ClusterState) -> Result<(), Broken> {
