@@ -53,7 +53,8 @@ def set_up(stage: Stage, release: Path, seed: int) -> World:
     primary.run(f"acl add --principal {USER} --producer --consumer {names}")
     for topic, configs in TOPICS.items():
         primary.run(f"topic create {topic} -p {len(PARTITIONS)} -r 3 {configs}")
-    standby.run(f"mirror add {LINK} --acls --source-config", primary.client_file)
+    selection = f"--acls --exclude-groups {growth.FILLER}"
+    standby.run(f"mirror add {LINK} {selection} --source-config", primary.client_file)
     standby.run(f"mirror status {LINK} --wait")
     standby.run(f"topic alter {OUTPUT} {records.LEAVES_THE_DISKS}")
     for site in (primary, standby):
@@ -164,6 +165,9 @@ def run(stage: Stage, options: argparse.Namespace) -> None:
     for site in (world.primary, world.standby):
         site.run("backup create --full")
     world.primary.run("cluster config set balancer.repair.delay.ms=60s")
+    if options.minutes * 60 > WARM_UP_SECONDS:
+        say("the Raft log is filled")
+        growth.fill_raft_log(world.primary)
     growing = find_growth(play_rounds(world, options.minutes * 60))
     lose_the_primary(stage, world)
     if growing:

@@ -6,9 +6,11 @@ import re
 import statistics
 from pathlib import Path
 
+from confluent_kafka import TopicPartition
 from runner.buckets.seaweed import Seaweed
 
-from .site import Site
+from . import records
+from .site import PREFIX, Site
 
 # The node of each cluster that no event stops.
 WITNESS = 1
@@ -20,16 +22,29 @@ SLACK = {
     "threads": 3,
     "files": 40,
     "logs KiB": 4 << 10,
+    "Raft KiB": 4 << 10,
     "objects": 30,
     "KiB": 8 << 10,
 }
 SLACK_SHARE = 0.1
-# Each of a node's two Raft logs grows by design until it has 64 MiB. This allows for the overhead
-# of their database.
-MAX_RAFT_KIB = 512 << 10
+# A Raft log keeps 100,000 entries behind a snapshot, and takes one every 10,000.
+RAFT_ENTRIES = 120_000
+FILLER = f"{PREFIX}filler"
 
 # By cluster and measure.
 Sample = dict[tuple[str, str], int]
+
+
+def fill_raft_log(site: Site) -> None:
+    """Commits offsets until the groups' Raft log and its caches have their full size.
+
+    The applications alone would need the whole run for that, and the rise would hide a leak.
+    """
+    with contextlib.closing(records.consumer(site, FILLER)) as client:
+        for number in range(RAFT_ENTRIES):
+            offset = TopicPartition(records.INPUT, 0, number % 2)
+            client.commit(offsets=[offset], asynchronous=False)
+    site.run(f"group delete {FILLER} --yes")
 
 
 def _disk_use(folder: Path) -> tuple[int, int]:
@@ -69,8 +84,6 @@ def thirds(values: list[int]) -> list[int]:
 
 def keeps_growing(measure: str, values: list[int]) -> bool:
     """The median must rise twice, so a single step, a sawtooth and outliers pass."""
-    if measure == "Raft KiB":
-        return max(values) > MAX_RAFT_KIB
     first, middle, last = thirds(values)
     allowed = max(SLACK[measure], first * SLACK_SHARE)
     return last - first > allowed and min(middle - first, last - middle) >= allowed / 4
