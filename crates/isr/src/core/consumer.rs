@@ -28,7 +28,7 @@ impl PartitionReplica {
     ) -> Result<ReadResult, ReplicationError> {
         self.check_restored()?;
         let limit = self.high_watermark;
-        let end_known = if self.follows().is_some() && options.rack_brokers.contains(&self.me) {
+        let end_known = if self.follows().is_some() && self.is_asked_as_follower(read, options) {
             self.check_read_replica(read, contact, view, log)?;
             read.offset <= limit
         } else {
@@ -88,6 +88,14 @@ impl PartitionReplica {
             response.has_more = next < limit;
         }
         Ok(response)
+    }
+
+    /// A consumer in another rack counts too, if its epoch can show that it knows the leader. When a leader
+    /// change crosses a redirect, librdkafka can stay with the former leader, and ignores its refusals.
+    fn is_asked_as_follower(&self, read: &FetchPartition, options: &ReadOptions) -> bool {
+        let may_be_stranded =
+            !options.rack_brokers.is_empty() && read.current_leader_epoch.is_some();
+        may_be_stranded || options.rack_brokers.contains(&self.me)
     }
 
     /// Checks that this follower may serve the read, and otherwise sends the consumer back to the

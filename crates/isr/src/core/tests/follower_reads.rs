@@ -101,7 +101,7 @@ fn kip_392_a_follower_serves_its_rack_up_to_its_high_watermark_and_nothing_above
     assert_eq!(b.read(2, &[2]), Err(ReplicationError::OffsetNotAvailable));
     // Nothing changes for a consumer that did not ask to read from a follower.
     assert!(is_sent_to_the_leader(b.read(0, &[])));
-    assert!(is_sent_to_the_leader(b.read(0, &[3])));
+
     b.out.clear();
     for _ in 0..2 {
         a.flush();
@@ -110,6 +110,26 @@ fn kip_392_a_follower_serves_its_rack_up_to_its_high_watermark_and_nothing_above
     }
     assert!(b.out.contains(&Output::HighWatermark), "wakes long polls");
     assert_eq!(b.read(0, &[2]).unwrap().high_watermark, at(2));
+}
+
+#[test]
+fn kip_392_a_follower_serves_another_rack_only_if_the_consumer_knows_the_leader() {
+    let [_, mut b, _] = trio(Durability::Fsync, 1);
+    b.apply(&led_by(&record(Durability::Fsync), 1, &[1, 2, 3]));
+    let rack = [broker(3)];
+    let read = |epoch: Option<i32>| Consumer {
+        offset: at(0),
+        epoch: epoch.map(LeaderEpoch::new),
+        max_bytes: 1 << 20,
+        rack_brokers: &rack,
+        contact: true,
+    };
+    assert!(!b.read_as(&read(Some(1))).unwrap().bytes.is_empty());
+    assert!(matches!(
+        b.read_as(&read(Some(0))),
+        Err(ReplicationError::FencedLeaderEpoch { .. })
+    ));
+    assert!(is_sent_to_the_leader(b.read_as(&read(None))));
 }
 
 #[test]
