@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::{Miss, Reader};
 use crate::object::Span;
-use crate::{BlobError, Offset, RemoteLog, UnixMillis};
+use crate::{BlobError, Chain, Offset, RemoteLog, UnixMillis};
 
 /// Kafka's `retention.ms` and `retention.bytes`. `None` is no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -52,8 +52,16 @@ impl Retained {
     }
 }
 
+/// `next`, together with the `known` offsets if they reach it.
+fn joined(known: Option<Range<Offset>>, next: Range<Offset>) -> Range<Offset> {
+    match known {
+        Some(known) if known.end >= next.start => known.start..next.end,
+        _ => next,
+    }
+}
+
 impl Reader {
-    /// Finds the first object that has not expired. A lost object, whose age is unknown, expires with the next one.
+    /// Finds the first object that has not expired. A lost or skipped object, whose age is unknown, expires with the next one.
     pub async fn retained(
         &self,
         log: &RemoteLog,
@@ -81,33 +89,34 @@ impl Reader {
                     Ok(found) => break found,
                     Err(Miss::Lost(hole)) => {
                         from = hole.offsets.end;
-                        lost = Some(match lost {
-                            Some(known) if known.end >= hole.offsets.start => known.start..from,
-                            _ => hole.offsets,
-                        });
+                        lost = Some(joined(lost, hole.offsets));
                     }
                     Err(Miss::Failed(error)) => return Err(error),
                 }
             };
-            if let Some(known) = &mut lost
-                && chain.is_hollow()
-                && known.end == chain.start
-            {
-                known.end = chain.end;
+            if chain.is_hollow() {
+                // A mirror follows the log start, and may have the last copy of these records.
+                lost = Some(joined(lost, chain.start..chain.end));
             }
             let Some(header) = found else {
                 continue;
             };
             let start = header.own.last.start.max(chain.start);
-            if let Some(lost) = lost.filter(|lost| lost.end >= start) {
-                return Ok(from_lost(lost));
-            }
             let expired_bytes = header.bytes_before();
             let end = header.own.written_bytes.min(chain.written_bytes);
+            let oldest = Some((header.own.newest, end.saturating_sub(expired_bytes)));
+            if let Some(lost) = lost.filter(|lost| lost.end >= start) {
+                // Skipped records cannot be put back, so the result holds until this object expires.
+                let is_skipped = log.chains.first().is_some_and(Chain::is_hollow);
+                return Ok(Retained {
+                    oldest: oldest.filter(|_| is_skipped),
+                    ..from_lost(lost)
+                });
+            }
             return Ok(Retained {
                 start,
                 expired_bytes,
-                oldest: Some((header.own.newest, end.saturating_sub(expired_bytes))),
+                oldest,
             });
         }
         let nothing = log.end()..log.end();

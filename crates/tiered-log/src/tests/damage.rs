@@ -82,6 +82,30 @@ async fn a_listing_finds_the_missing_objects() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn skipped_records_expire_only_with_the_next_object() {
+    for (ms, now, start) in [(None, 100, 0), (Some(0), 7, 0), (Some(0), 8, 8)] {
+        let mut bucket = Bucket::with(0..20).await;
+        let mut rest = bucket.log.chains[0];
+        rest.start = at(4);
+        let mut skipped = crate::Chain::new(rest.cluster, rest.partition, 0, at(0));
+        skipped.end = rest.start;
+        bucket.log.chains = vec![skipped, rest];
+        let retention = Retention { ms, bytes: None };
+        let now = UnixMillis(now);
+        let retained = bucket
+            .reader()
+            .retained(&bucket.log, retention, now)
+            .await
+            .unwrap();
+        assert_eq!(retained.start, at(start));
+        assert_eq!(
+            retained.still_holds(&bucket.log, retention, now),
+            start == 0
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn retention_passes_lost_objects_and_keeps_one_whose_age_is_unknown() {
     for (now, start) in [(0, 0), (4, 4), (9, 8), (12, 12), (100, 16)] {
         let bucket = Bucket::with(0..20).await;
