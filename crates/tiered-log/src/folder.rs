@@ -43,6 +43,9 @@ fn intact<T>(loaded: Result<T, BlobError>) -> Result<Option<T>, BlobError> {
     }
 }
 
+/// A token of release 0.1.7 contains its name instead.
+const TOKEN_CONTENT: &str = "2";
+
 impl<'a> Folder<'a> {
     /// The folder of `cluster` in the bucket of `reader`.
     pub(crate) const fn new(reader: &'a Reader, cluster: ClusterId) -> Self {
@@ -103,7 +106,22 @@ impl<'a> Folder<'a> {
     pub(crate) async fn create_token(self, token: u64) -> Result<(), BlobError> {
         let name = ownership::name(token);
         let path = format!("{}/{name}", self.layout().owners());
-        self.store().create(&path, vec![name.into()]).await
+        self.store().create(&path, vec![TOKEN_CONTENT.into()]).await
+    }
+
+    /// Whether the `found` tokens are those of several copies of a cluster whose ledger is not known.
+    pub(crate) async fn shows_twins(self, found: &[String]) -> Result<bool, BlobError> {
+        if found.len() != 2 {
+            return Ok(found.len() > 2);
+        }
+        // Release 0.1.7 keeps its previous token for a while, so two of its tokens show nothing.
+        for name in found {
+            let path = format!("{}/{name}", self.layout().owners());
+            if self.store().read(&path, None).await? != name.as_bytes() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Deletes the ledger's tokens before its last one. `found` is the result of [`Self::tokens`].

@@ -142,7 +142,7 @@ impl Folder<'_> {
         let is_doubtful = if cluster == self.cluster {
             ledger.is_foreign(id) || ledger.check_alone(&tokens).is_err()
         } else {
-            tokens.len() > 1
+            self.of(cluster).shows_twins(&tokens).await?
         };
         if is_doubtful {
             return Err(lasting(format!(

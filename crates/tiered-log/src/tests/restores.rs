@@ -162,6 +162,16 @@ async fn a_twins_backup_is_not_restored_by_default_and_replaces_no_other() {
         .check_choice(&Default::default(), own, CLUSTER)
         .await
         .unwrap_err();
+
+    // One cluster of release 0.1.7 has two tokens after each renewal.
+    for name in folder.tokens().await.unwrap() {
+        let path = format!("{}/{name}", folder.layout().owners());
+        bucket.store.tamper(&path, Some(name.into()));
+    }
+    other
+        .check_choice(&Default::default(), own, CLUSTER)
+        .await
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]
