@@ -7,12 +7,14 @@ use rivven_core_types::{LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vf
 use crate::disk::layout::{partition_dir, partitions};
 use crate::disk::overlay::Overlay;
 use crate::journal;
+use crate::log::creation::check_unused;
 use crate::recovery::torn_write;
 use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, window_bytes};
 use crate::segment::{Segment, swap};
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::{EPOCHS, EpochTable};
 use crate::state_files::meta::{META, Meta, Pending};
+use crate::state_files::stored_logs::{STORED_LOGS, StoredLogs};
 use crate::state_files::{compaction, loss_record};
 
 const AWAITS_REPLAY: &str =
@@ -131,6 +133,13 @@ fn inspect_partition(
     Ok(report)
 }
 
+/// Whether `STORED-LOGS` shows that the log in `dir` has never had a record.
+fn is_unlisted(vfs: &dyn Vfs, dir: &Path, partition: PartitionId) -> Result<bool, LogError> {
+    let store = dir.parent().unwrap_or(dir);
+    let listed = StoredLogs::load(vfs, &store.with_file_name(STORED_LOGS))?;
+    Ok(listed.is_some_and(|listed| !listed.contains(&partition)))
+}
+
 fn scan(
     vfs: &dyn Vfs,
     replayed: &Overlay,
@@ -139,8 +148,13 @@ fn scan(
     report: &mut PartitionReport,
 ) -> Result<(), LogError> {
     let Some(meta) = Meta::load(replayed.or(vfs, &dir.join(META)), dir, report.partition)? else {
-        crate::log::creation::check_unused(vfs, dir)?;
-        report.remark = Some("it is empty, as after an interrupted creation".to_owned());
+        check_unused(vfs, dir)?;
+        if is_unlisted(vfs, dir, report.partition)? {
+            report.remark =
+                Some("an interrupted creation will be completed at the next start".to_owned());
+        } else {
+            report.problem = Some("there is no `meta`".to_owned());
+        }
         return Ok(());
     };
     (report.log_start, report.lazy) = (meta.log_start, meta.lazy);

@@ -91,6 +91,18 @@ fn a_log_is_on_the_list_after_its_directory_and_before_its_first_record() {
 }
 
 #[test]
+fn an_inspection_finds_a_listed_log_that_has_lost_all_its_files() {
+    let vfs = with_list();
+    let logs = Path::new("/data/logs");
+    for file in vfs.read_dir(&logs.join(partition().to_string())).unwrap() {
+        vfs.remove_file(&file).unwrap();
+    }
+    let mut reports = crate::inspect(&vfs, logs, true).unwrap();
+    reports.retain(|report| report.problem.is_some());
+    assert_eq!(reports[0].partition, partition());
+}
+
+#[test]
 fn only_the_last_record_may_be_torn() {
     let vfs = with_list();
     let whole = list(&vfs);
