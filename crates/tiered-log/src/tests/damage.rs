@@ -87,7 +87,7 @@ async fn skipped_records_expire_only_with_the_next_object() {
         let mut bucket = Bucket::with(0..20).await;
         let mut rest = bucket.log.chains[0];
         rest.start = at(4);
-        let mut skipped = crate::Chain::new(rest.cluster, rest.partition, 0, at(0));
+        let mut skipped = Chain::new(rest.cluster, rest.partition, 0, at(0));
         skipped.end = rest.start;
         bucket.log.chains = vec![skipped, rest];
         let retention = Retention { ms, bytes: None };

@@ -165,7 +165,7 @@ async fn a_twins_backup_is_not_restored_by_default_and_replaces_no_other() {
 
     // One cluster of release 0.1.7 has two tokens after each renewal.
     for name in folder.tokens().await.unwrap() {
-        let path = format!("{}/{name}", folder.layout().owners());
+        let path = format!("{}/{name}", Layout::of(CLUSTER).owners());
         bucket.store.tamper(&path, Some(name.into()));
     }
     other
