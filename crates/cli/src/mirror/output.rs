@@ -382,7 +382,7 @@ pub(super) fn verification(found: &Verification) -> String {
     }
     text += &section("Differences", &found.differences);
     if !found.differences.is_empty() {
-        text += "\nUntil the link ends, `mirror resync` repairs a stopped partition. To copy any other mirror topic again, delete it in this cluster. Never delete a promoted one: it may have records that the source lacks.\n";
+        text += "\nUntil the link ends, `mirror resync` repairs a stopped partition. To copy any other mirror topic again, delete it in this cluster. Do so only if the source serves those offsets: after `bucket skip` or another loss there, this may be the last copy. Never delete a promoted one: it may have records that the source lacks.\n";
     }
     text
 }

@@ -1,6 +1,7 @@
 //! Makes writable topics mirrors again: to reverse a link, or to call a promotion off.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use rivven_core_types::{LogIndex, Offset, PartitionId, TopicName, UnixMillis};
 use rivven_metadata::{AdoptedTopic, ClusterState, TopicRecord};
@@ -65,6 +66,18 @@ fn last_parting(
         Some(later) => Ok(Some(later)),
         None => Ok(Some((at, origin.cut_over.clone()))),
     }
+}
+
+/// A sentence on skipped records among the `shared` offsets, which the link does not copy again.
+fn lasting_gap(state: &ClusterState, id: PartitionId, shared: &Range<Offset>) -> Option<String> {
+    let mut chains = state.bucket().partition(id)?.remote.chains.iter();
+    let gap = chains.find(|it| it.is_hollow() && it.start < shared.end && shared.start < it.end)?;
+    Some(format!(
+        "{} keeps the gap at offset {} that `bucket skip` has left here; if the source has those records, delete \
+         the topic here once the link has caught up, so that it is copied whole",
+        name_of(state, id),
+        gap.start
+    ))
 }
 
 /// Finds the local topics that share their history with one of `topics`.
@@ -154,7 +167,8 @@ pub(super) async fn adoptions(
                 name_of(&state, id),
                 before.start
             )));
-            let first = if is_recopied {
+            deletions.extend(lasting_gap(&state, id, &shared));
+let first = if is_recopied {
                 recopied_checkpoint(cut_over, at)?
             } else {
                 reversed_checkpoint(cut_over, at)?

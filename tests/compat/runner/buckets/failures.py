@@ -157,6 +157,33 @@ def mirror(stage: Stage) -> None:
     link.expect_copied(TOPIC)
 
 
+def skipped_history(stage: Stage) -> None:
+    """A standby keeps what its source has skipped, and the advice of `reverse` brings it back."""
+    store = Seaweed(stage)
+    source, target = (Operator(stage, name, store.port, (1,)) for name in ("source", "target"))
+    _fill(source)
+    source.write(large(TOPIC, range(300, 400)))
+    wait_until_tiered(source, TOPIC)
+    link = Link(TOPIC, source.ours, target.ours)
+    link.add()
+    link.catch_up()
+    store.request("DELETE", min(store.objects(), key=lambda name: int(name.rsplit("-", 2)[1])))
+    source.run(f"bucket skip {TOPIC} -p 0 --offset 0 --yes")
+    source.write(large(TOPIC, range(400, 410)))
+    wait_until_tiered(source, TOPIC)
+    link.run("remove", "--delete-topics", exits=2, says="bucket skip")
+    link.promote()
+
+    reverse = Link(TOPIC, target.ours, source.ours)
+    options = ("--from", target.ours.bootstrap, "--yes")
+    reverse.run("reverse", *options, says="delete the topic here once the link has caught up")
+    reverse.catch_up()
+    source.run(f"topic delete {TOPIC} --yes")
+    source.until("the topic is back", lambda: source.leader(TOPIC))
+    reverse.catch_up()
+    expect("the offsets", [record.offset for record in source.read(TOPIC)], list(range(410)))
+
+
 def skipped_marker(stage: Stage) -> None:
     """A skipped object had a commit marker. A restore keeps its outcome, and a mirror stops."""
     store = Seaweed(stage)

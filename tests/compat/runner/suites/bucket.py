@@ -8,6 +8,7 @@ SCENARIOS = {
     "unclean": scenario("failures", "unclean", "buckets"),
     "twin": scenario("failures", "twin", "buckets"),
     "mirror": scenario("failures", "mirror", "buckets"),
+    "skipped-history": scenario("failures", "skipped_history", "buckets"),
     "skipped-marker": scenario("failures", "skipped_marker", "buckets"),
     "disaster": scenario("disaster", "run", "buckets"),
     "streams": scenario("streams", "run", "buckets"),
