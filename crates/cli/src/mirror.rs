@@ -359,9 +359,11 @@ fn remove(
         }
         (false, true) => {
             if let Some(warning) = output::last_copies(&status) {
-                console.note(&warning); }
-console.note("note: records that the source has given up with `bucket skip` may exist only here; `mirror verify` finds them");
-let effect = format!("this deletes the link's {topics} here, and those that it has copied and now excludes"
+                console.note(&warning);
+            }
+            console.note("note: records that the source has given up with `bucket skip` may exist only here; `mirror verify` finds them");
+            let effect = format!(
+                "this deletes the link's {topics} here, and those that it has copied and now excludes"
             );
             confirm.require(console, &format!("{effect}. Go on?"), &effect)?;
         }

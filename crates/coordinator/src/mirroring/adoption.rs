@@ -168,7 +168,7 @@ pub(super) async fn adoptions(
                 before.start
             )));
             deletions.extend(lasting_gap(&state, id, &shared));
-let first = if is_recopied {
+            let first = if is_recopied {
                 recopied_checkpoint(cut_over, at)?
             } else {
                 reversed_checkpoint(cut_over, at)?

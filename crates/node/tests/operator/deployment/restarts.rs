@@ -163,8 +163,11 @@ fn the_plain_readiness_lets_a_partition_fall_below_its_min_isr() {
         return;
     };
     // A follower that returns within the lag time is throttled only if the leader has changed meanwhile.
-let lag = format!("config.replication.replica_lag_max_time_secs={}", START_DELAY.as_secs());
-release.upgrade(&format!("{SLOW_CATCH_UP} {lag} restarts.maxWaitSeconds=0"));
+    let lag = format!(
+        "config.replication.replica_lag_max_time_secs={}",
+        START_DELAY.as_secs()
+    );
+    release.upgrade(&format!("{SLOW_CATCH_UP} {lag} restarts.maxWaitSeconds=0"));
     release.await_rollout(3);
     let load = Load::start(&release);
     drain_hosts(&release, &PODS[..2]);
