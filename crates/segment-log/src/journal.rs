@@ -34,6 +34,7 @@ use crate::state_files::loss_record;
 mod creations;
 mod entries;
 mod replay;
+mod staged;
 #[cfg(test)]
 pub(crate) mod tests;
 mod unsettled;
@@ -42,6 +43,7 @@ pub(crate) use creations::Creation;
 pub(crate) use entries::{ENTRY_HEADER_BYTES, put_records};
 pub use replay::awaits_replay;
 pub(crate) use replay::{Preview, incomplete, preview};
+use staged::Staged;
 use unsettled::Half;
 pub(crate) use unsettled::Unsettled;
 
@@ -102,9 +104,7 @@ struct State {
     /// The last background job failed, so the next one starts only when `Journal::job` is called
     /// with `early`.
     has_failed: bool,
-    /// The entries for the next frame.
-    staged: BTreeMap<PartitionId, (Vec<u8>, Unsettled)>,
-    staged_bytes: usize,
+    staged: Staged,
     /// The logs with entries in the journal half that is being written.
     current: Half,
     /// The logs with entries in the other half, until their own files are synced and the
@@ -130,7 +130,7 @@ impl State {
     /// Whether the current journal half already keeps `max_files` files open and has no entry of
     /// `partition` yet.
     fn is_at_file_limit(&self, max_files: usize, partition: PartitionId) -> bool {
-        self.current.files + self.staged.len() >= max_files
+        self.current.files + self.staged.logs().len() >= max_files
             && !self.current.logs.contains_key(&partition)
     }
 
@@ -200,13 +200,8 @@ impl Journal {
     /// Adds a log's entry to the next frame. Returns `false` if the log has to sync its own files
     /// instead, for example because it was truncated during the flush. `since` is the value of
     /// `departures()` when the flush started.
-    pub(crate) fn stage(
-        &self,
-        partition: PartitionId,
-        since: u64,
-        entry: Vec<u8>,
-        unsettled: Unsettled,
-    ) -> bool {
+    pub(crate) fn stage(&self, since: u64, entry: &[u8], unsettled: &Arc<Unsettled>) -> bool {
+        let partition = unsettled.partition;
         let mut state = self.state();
         let departed = state.departed.get(&partition).copied();
         let may_have_departed =
@@ -215,20 +210,17 @@ impl Journal {
         if state.file.is_none()
             || state.is_disabled
             || may_have_departed
-            || state.staged_bytes + entry.len() > self.record_capacity() / 2
+            || state.staged.frame().len() + entry.len() > self.record_capacity() / 2
             || state.is_at_file_limit(self.0.max_files, partition)
         {
             return false;
         }
-        state.staged_bytes += entry.len();
         if state.current.logs.len() >= MANY_LOGS.min(self.0.max_files / 2)
             && let Some(active) = unsettled.files.last()
         {
             active.pooled().allow_tail();
         }
-        // A log has one flush in flight at a time, and a later flush covers all data of an earlier
-        // one.
-        let _earlier = state.staged.insert(partition, (entry, unsettled));
+        state.staged.add(entry, unsettled);
         true
     }
 
@@ -236,20 +228,17 @@ impl Journal {
     /// sync its own files instead.
     pub(crate) fn commit(&self) -> bool {
         let mut state = self.state();
-        state.staged_bytes = 0;
         let staged = std::mem::take(&mut state.staged);
-        if staged.is_empty() {
+        if staged.logs().len() == 0 {
             return true;
         }
-        let entries: Vec<&[u8]> = staged.values().map(|(entry, _)| &entry[..]).collect();
-        let frame = entries.concat();
-        let written = self.write(&mut state, &frame, self.record_capacity());
+        let written = self.write(&mut state, staged.frame(), self.record_capacity());
         if matches!(written, Ok(false)) {
             return false;
         }
         // Track the logs even after a failure, because the frame may have reached the disk.
-        for (partition, (_, unsettled)) in staged {
-            state.current.add(partition, unsettled);
+        for unsettled in staged.logs() {
+            state.current.add(unsettled);
         }
         match written {
             Ok(written) => written,
@@ -302,9 +291,7 @@ impl Journal {
             pending.iter().try_for_each(|log| log.sync(files))?;
         }
         let mut state = self.state();
-        if let Some((entry, _)) = state.staged.remove(&partition) {
-            state.staged_bytes -= entry.len();
-        }
+        state.staged.remove(partition);
         let departure = self.0.departures.fetch_add(1, Ordering::AcqRel) + 1;
         if state.departed.len() >= MAX_DEPARTURES {
             state.clear_departures(departure);
@@ -451,15 +438,15 @@ impl Journal {
     /// Syncs the own files of `logs`. After an error, the journal may hold the only durable copy of
     /// records, and must not be settled.
     fn sync_each(&self, logs: &[Unsettled]) -> io::Result<()> {
+        // The tails are written only once. Writing a busy log's newer tail would undo the write-back, and each sync
+        // would wait for a write of its own.
+        let written: Vec<io::Result<()>> = logs.iter().map(Unsettled::empty_tails).collect();
         if logs.len() >= WRITE_BACK_LOGS {
-            for log in logs {
-                let _repeated_by_its_sync = log.write_tails();
-            }
             self.write_back();
         }
         let mut outcome = Ok(());
-        for log in logs {
-            if let Err(error) = log.sync(&self.0.open_files) {
+        for (log, written) in logs.iter().zip(written) {
+            if let Err(error) = log.sync_written(written, &self.0.open_files) {
                 if log.gate.has_failed() {
                     self.note_failure(log, &error);
                 }

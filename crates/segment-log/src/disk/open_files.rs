@@ -104,6 +104,14 @@ impl Unsynced {
         Arc::ptr_eq(&self.pooled, &other.pooled)
     }
 
+    /// Becomes a copy of `newer`, which is for the same file. A busy log keeps its handle, so that is rarely cloned.
+    pub(crate) fn update(&mut self, newer: &Self) {
+        if !Arc::ptr_eq(&self.file, &newer.file) {
+            self.file = Arc::clone(&newer.file);
+        }
+        self.written = newer.written;
+    }
+
     /// Records that a sync has covered the writes.
     pub(crate) fn confirm(&self) {
         let pooled = &self.pooled;

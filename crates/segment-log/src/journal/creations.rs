@@ -65,7 +65,7 @@ impl Journal {
             return Ok(false);
         }
         for Creation { log, .. } in logs {
-            state.current.add(log.partition, log.clone());
+            state.current.add(log);
         }
         if let Err(error) = written {
             self.disable(&mut state, &error);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rivven_core_types::PartitionId;
 
 use crate::disk::errors::is_shortage;
-use crate::disk::open_files::{OpenFiles, Unsynced};
+use crate::disk::open_files::{OpenFiles, PooledFile, Unsynced};
 use crate::disk::sync_gate::SyncGate;
 use crate::disk::tail::Unwritten;
 
@@ -36,15 +36,30 @@ pub(crate) struct Unsettled {
 }
 
 impl Unsettled {
-    pub(super) fn write_tails(&self) -> io::Result<()> {
-        self.files
-            .iter()
-            .try_for_each(|file| file.pooled().write_tail())
+    fn pooled(&self) -> impl Iterator<Item = &PooledFile> {
+        self.files.iter().map(Unsynced::pooled)
+    }
+
+    /// Gives the operating system the writes that need a sync, ahead of [`Self::sync_written`].
+    pub(super) fn empty_tails(&self) -> io::Result<()> {
+        self.pooled().try_for_each(PooledFile::empty_tail)
     }
 
     /// Makes the log durable in its own files.
     pub(crate) fn sync(&self, open_files: &OpenFiles) -> io::Result<()> {
-        let written = self.write_tails();
+        let written = self.pooled().try_for_each(PooledFile::write_tail);
+        self.sync_written(written, open_files)
+    }
+
+    /// Syncs the files after their tails were written with the result `written`.
+    ///
+    /// A newer tail stays in memory. `files` does not count its appends, so they remain unsynced until their own flush.
+    pub(super) fn sync_written(
+        &self,
+        written: io::Result<()>,
+        open_files: &OpenFiles,
+    ) -> io::Result<()> {
+        self.pooled().for_each(PooledFile::forbid_unused_tail);
         if written.as_ref().is_err_and(is_shortage) && !self.gate.has_failed() {
             return Err(Unwritten::error());
         }
@@ -82,20 +97,20 @@ impl Half {
         self.logs.values_mut().for_each(|log| log.files.clear());
     }
 
-    pub(super) fn add(&mut self, partition: PartitionId, newer: Unsettled) {
-        let Some(known) = self.logs.get_mut(&partition) else {
+    pub(super) fn add(&mut self, newer: &Unsettled) {
+        let Some(known) = self.logs.get_mut(&newer.partition) else {
             self.files += newer.files.len();
-            let _none = self.logs.insert(partition, newer);
+            let _none = self.logs.insert(newer.partition, newer.clone());
             return;
         };
         known.is_lazy |= newer.is_lazy;
         known.dir_entries = known.dir_entries.max(newer.dir_entries);
-        for file in newer.files {
-            match known.files.iter_mut().find(|known| known.is_same(&file)) {
-                Some(same) => *same = file,
+        for file in &newer.files {
+            match known.files.iter_mut().find(|known| known.is_same(file)) {
+                Some(same) => same.update(file),
                 None => {
                     self.files += 1;
-                    known.files.push(file);
+                    known.files.push(file.clone());
                 }
             }
         }

@@ -14,7 +14,7 @@ impl PooledFile {
         self.tail.lock().unpoisoned()
     }
 
-    /// Lets small appends stay in memory, until the next [`Self::write_tail`].
+    /// Lets small appends stay in memory, until the next [`Self::write_tail`] or [`Self::forbid_unused_tail`].
     pub(crate) fn allow_tail(&self) {
         self.may_hold.store(true, Ordering::Relaxed);
     }
@@ -50,9 +50,21 @@ impl PooledFile {
         tail.is_some()
     }
 
-    /// Gives the operating system all that is held in memory.
+    /// Gives the operating system all that is held in memory, and sends later appends there too.
     pub(crate) fn write_tail(&self) -> io::Result<()> {
         self.may_hold.store(false, Ordering::Relaxed);
+        self.empty_tail()
+    }
+
+    /// Sends later appends to the operating system, unless one has come since [`Self::empty_tail`].
+    pub(crate) fn forbid_unused_tail(&self) {
+        if self.tail().is_none() {
+            self.may_hold.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Like [`Self::write_tail`], but later appends may begin a new tail.
+    pub(crate) fn empty_tail(&self) -> io::Result<()> {
         let mut tail = self.tail();
         if let Some(tail) = &mut *tail {
             tail.write_out()?;

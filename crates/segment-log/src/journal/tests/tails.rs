@@ -71,6 +71,43 @@ fn settling_writes_the_records_and_the_durable_mark() {
 }
 
 #[test]
+fn a_record_that_comes_while_its_log_is_settled_stays_in_memory_and_survives_a_crash() {
+    let (vfs, logs, mut log) = begin();
+    let journal = &logs.context().journal;
+    drop(logs.journal_job(true).unwrap());
+    let (unsettled, last) = {
+        let state = journal.state();
+        let half = state.previous.as_ref().unwrap();
+        (half.logs[&partition()].clone(), half.last)
+    };
+    let written = unsettled.empty_tails();
+    let settled_bytes = log.size_bytes();
+    append(&mut log).unwrap();
+    assert!(flush_through(&logs, &mut log));
+    unsettled
+        .sync_written(written, journal.open_files())
+        .unwrap();
+    journal.write_settled_marker(last).unwrap();
+
+    assert_eq!(stored_bytes(&vfs), settled_bytes);
+    assert!(log.segments()[0].file.is_unsynced());
+    for seed in 0..50 {
+        let (reopened, cut_bytes) = open(&vfs.copy().lose_power(&mut Rng::new(seed)));
+        assert_eq!((everything(&reopened), cut_bytes), (everything(&log), 0));
+    }
+    journal.settle().unwrap();
+    assert_eq!(stored_bytes(&vfs), log.size_bytes());
+}
+
+#[test]
+fn a_log_that_was_quiet_while_it_was_settled_writes_its_next_record_at_once() {
+    let (vfs, logs, mut log) = begin();
+    logs.journal_job(true).unwrap()().unwrap();
+    append(&mut log).unwrap();
+    assert_eq!(stored_bytes(&vfs), log.size_bytes());
+}
+
+#[test]
 fn a_replicated_record_outlives_the_process_without_a_flush() {
     let (vfs, logs, mut log) = begin();
     append(&mut log).unwrap();

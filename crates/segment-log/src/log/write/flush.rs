@@ -2,6 +2,7 @@
 //! of its own files.
 
 use std::io;
+use std::sync::Arc;
 
 use rivven_core_types::{FlushJob, Offset, PartitionId, VfsFile as _};
 
@@ -25,7 +26,7 @@ struct Flush {
     /// The value of `Journal::departures` when the flush started. The journal uses it to detect
     /// that the log has since been truncated, reset or removed.
     departures: u64,
-    unsettled: io::Result<Unsettled>,
+    unsettled: io::Result<Arc<Unsettled>>,
     /// The unflushed byte range of each file in `unsettled`.
     pieces: Vec<Piece>,
     eviction: Eviction,
@@ -70,9 +71,7 @@ impl FlushJob for Flush {
             }
         }
         self.eviction.run();
-        let unsettled = unsettled.clone();
-        let journal = &self.journal;
-        journal.stage(self.partition, self.departures, entry, unsettled)
+        self.journal.stage(self.departures, &entry, unsettled)
     }
 
     fn run(mut self: Box<Self>) -> io::Result<()> {
@@ -142,7 +141,8 @@ impl Flusher {
         self.flushing = (segments.end(), segments.end_position());
         let flushed = self.durable_position;
         let dirty = &segments[segments.partition_point(|s| s.before + s.length <= flushed)..];
-        let (mut pieces, mut files) = (Vec::new(), Ok(Vec::new()));
+        let mut pieces = Vec::with_capacity(dirty.len());
+        let mut files = Ok(Vec::with_capacity(dirty.len()));
         for segment in dirty {
             let position = flushed.saturating_sub(segment.before);
             pieces.push(Piece {
@@ -167,7 +167,7 @@ impl Flusher {
             partition: dir.meta().partition,
             journal: self.journal.clone(),
             departures: self.journal.departures(),
-            unsettled,
+            unsettled: unsettled.map(Arc::new),
             pieces,
             eviction: evictor.begin_eviction(segments),
         })
