@@ -24,6 +24,10 @@ impl Progress {
     pub(crate) fn step(&self) {
         let _before = self.0.fetch_add(1, Ordering::Relaxed);
     }
+
+    pub(crate) fn steps(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 /// The progress of the flushes of all shards.
@@ -97,7 +101,7 @@ impl Watchdog {
         let flushes = std::iter::once((&self.flushes.ended, is_awaited));
         let all = flushes.chain(shards.map(|shard| (shard, true)));
         for ((progress, has_work), (count, unchanged_for)) in all.zip(&mut last.watched) {
-            let was = std::mem::replace(count, progress.0.load(Ordering::Relaxed));
+            let was = std::mem::replace(count, progress.steps());
             *unchanged_for = if has_work && was == *count {
                 *unchanged_for + step
             } else {

@@ -18,6 +18,10 @@ use crate::driver::command::Command;
 const MAX_ROUND: usize = 256;
 /// After a round that took longer than this, the next one runs on the shard's own thread.
 const SLOW_ROUND: Duration = Duration::from_millis(2);
+/// A round may take this much longer for each step of a partition, up to [`MAX_EXTRA_STEPS`]. Such a round is long
+/// because of its work and not of the disk, so another thread would only add a handover.
+const STEP_TIME: Duration = Duration::from_micros(50);
+const MAX_EXTRA_STEPS: u32 = 256;
 
 /// A round to run on the shard's own thread, with the channel for its result.
 pub(crate) struct BlockingRound {
@@ -26,12 +30,17 @@ pub(crate) struct BlockingRound {
     back: oneshot::Sender<FinishedRound>,
 }
 
-/// A shard after a round, and whether it continues.
+/// A shard after a round.
 struct FinishedRound {
     shard: Box<Shard>,
     round: Vec<Command>,
+    end: RoundEnd,
+}
+
+#[derive(Clone, Copy)]
+struct RoundEnd {
     continues: bool,
-    took: Duration,
+    was_slow: bool,
 }
 
 impl BlockingRound {
@@ -41,14 +50,9 @@ impl BlockingRound {
             mut round,
             back,
         } = self;
-        let (continues, took) = run_timed(&mut shard, &mut round);
+        let end = run_timed(&mut shard, &mut round);
         // The receiver is gone only if the whole node has stopped.
-        let _gone = back.send(FinishedRound {
-            shard,
-            round,
-            continues,
-            took,
-        });
+        let _gone = back.send(FinishedRound { shard, round, end });
     }
 }
 
@@ -81,7 +85,7 @@ async fn run_rounds(
     let mut round = Vec::with_capacity(MAX_ROUND);
     let mut was_slow = false;
     while queue.recv_many(&mut round, MAX_ROUND).await > 0 {
-        let (continues, took) = if was_slow || shard.may_block(&round) {
+        let end = if was_slow || shard.may_block(&round) {
             // Opening or removing many logs takes long even on a fast disk.
             let is_metered = !round.iter().any(opens_or_removes_logs);
             if is_metered {
@@ -100,14 +104,14 @@ async fn run_rounds(
             if is_metered {
                 shard.meter().end_round(shard.now());
             }
-            (finished.continues, finished.took)
+            finished.end
         } else {
             run_timed(&mut shard, &mut round)
         };
-        if !continues {
+        if !end.continues {
             return;
         }
-        was_slow = took > SLOW_ROUND;
+        was_slow = end.was_slow;
     }
 }
 
@@ -118,9 +122,32 @@ const fn opens_or_removes_logs(command: &Command) -> bool {
     )
 }
 
-/// Runs a round. Returns whether the shard continues, and how long the round took.
-fn run_timed(shard: &mut Shard, round: &mut Vec<Command>) -> (bool, Duration) {
+fn run_timed(shard: &mut Shard, round: &mut Vec<Command>) -> RoundEnd {
+    let steps_of = |shard: &Shard| shard.replicas.context().mailbox.progress.steps();
+    let steps_before = steps_of(shard);
     let began = shard.now();
     let continues = shard.run_round(round);
-    (continues, shard.now().since(began))
+    let took = shard.now().since(began);
+    RoundEnd {
+        continues,
+        was_slow: is_slow(took, steps_of(shard) - steps_before),
+    }
+}
+
+fn is_slow(took: Duration, steps: u64) -> bool {
+    let steps = u32::try_from(steps).unwrap_or(u32::MAX);
+    took > SLOW_ROUND + STEP_TIME * steps.min(MAX_EXTRA_STEPS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_round_over_many_partitions_may_take_longer_up_to_a_bound() {
+        let ms = Duration::from_millis;
+        assert!(is_slow(ms(3), 2));
+        assert!(!is_slow(ms(3), 100));
+        assert!(is_slow(ms(15), 100_000));
+    }
 }
