@@ -102,6 +102,8 @@ struct Slot {
     horizon: Offset,
     session_epoch: u64,
     state: SlotState,
+    /// Whether a response has carried records, and with them a high watermark, since [`Table::deferred_and_quiet`] last met it.
+    is_busy: bool,
 }
 
 impl Slot {
@@ -370,7 +372,9 @@ impl Table {
         }
         let mut named = Vec::with_capacity(entries.len());
         for entry in entries {
+            let known = self.slots.get(&entry.partition);
             let slot = Slot {
+                is_busy: known.is_some_and(|slot| slot.is_busy),
                 position: entry.position,
                 high_watermark: entry.high_watermark,
                 horizon: entry.horizon,
@@ -405,6 +409,28 @@ impl Table {
     /// because only their high watermark changed.
     pub(crate) fn deferred(&mut self, session: &Session, limit: usize) -> Vec<ReportedPosition> {
         self.waiting(session.take_deferred(limit))
+    }
+
+    /// Like [`Self::deferred`], but a partition that had records since the last call waits for the next one. Its next
+    /// records will probably carry the high watermark before that.
+    pub(crate) fn deferred_and_quiet(
+        &mut self,
+        session: &Session,
+        limit: usize,
+    ) -> Vec<ReportedPosition> {
+        let mut quiet = session.take_deferred(usize::MAX);
+        let mut room = limit;
+        quiet.retain(|partition| {
+            let slot = self.slots.get_mut(partition);
+            let is_busy = slot.is_some_and(|slot| std::mem::take(&mut slot.is_busy));
+            if is_busy || room == 0 {
+                session.defer(*partition);
+                return false;
+            }
+            room -= 1;
+            true
+        });
+        self.waiting(quiet)
     }
 
     fn waiting(&mut self, partitions: Vec<PartitionId>) -> Vec<ReportedPosition> {
@@ -443,6 +469,13 @@ impl Table {
                 SlotState::Sent
             };
             self.unconfirmed.push(partition);
+        }
+    }
+
+    /// Records that the upcoming response has records of a partition.
+    pub(crate) fn mark_busy(&mut self, partition: PartitionId) {
+        if let Some(slot) = self.slots.get_mut(&partition) {
+            slot.is_busy = true;
         }
     }
 

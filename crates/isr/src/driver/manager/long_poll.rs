@@ -105,8 +105,13 @@ async fn replica_fetch(
         }
         let now = inner.ports.clock.now();
         if is_expired || !response.table.is_empty() && table.is_deferred_due(now) {
-            table.deferred_sent(now + inner.config.fetch_max_wait);
-            let positions = table.deferred(&session, limit);
+            // A busy partition waits for two of these turns.
+            table.deferred_sent(now + inner.config.fetch_max_wait / 2);
+            let positions = if is_expired {
+                table.deferred(&session, limit)
+            } else {
+                table.deferred_and_quiet(&session, limit)
+            };
             let responses = read_replicas(&inner, &session, &header, positions, 0).await?;
             response.extend(select_entries(responses, &HighWatermarks::Include).0);
         }
@@ -115,6 +120,9 @@ async fn replica_fetch(
             for entry in &response.table {
                 let refused = matches!(entry.outcome, Outcome::Refused(_));
                 table.mark_sent(entry.partition, refused);
+                if matches!(entry.outcome, Outcome::Data { bytes: 1.., .. }) {
+                    table.mark_busy(entry.partition);
+                }
             }
             table.finish(sequence);
             let response = protocol::encode_response(&response.table, &response.records)?;

@@ -147,6 +147,28 @@ fn a_refused_partition_is_removed_once_the_response_has_arrived() {
 }
 
 #[test]
+fn the_high_watermark_of_a_busy_partition_waits_one_turn_for_its_next_records() {
+    let session = session(&Sessions::default());
+    let mut table = Table::default();
+    let all = |offset| (0..3).map(|i| entry(i, offset)).collect();
+    fetch(&session, &mut table, (0, 0), all(0), &[0, 1]);
+    table.mark_busy(partition(0));
+    table.mark_busy(partition(1));
+    fetch(&session, &mut table, (1, 0), all(1), &[]);
+    (0..3).for_each(|i| session.defer(partition(i)));
+    let turn = |table: &mut Table| {
+        let due = table.deferred_and_quiet(&session, 100);
+        Vec::from_iter(due.iter().map(|s| s.entry.partition.index.get()))
+    };
+    assert_eq!(turn(&mut table), [2]);
+    table.mark_busy(partition(0));
+    assert_eq!(turn(&mut table), [1]);
+    // A poll that expires takes the rest.
+    table.mark_busy(partition(0));
+    assert_eq!(table.deferred(&session, 100).len(), 1);
+}
+
+#[test]
 fn a_high_watermark_change_alone_is_deferred() {
     let session = session(&Sessions::default());
     let mut table = Table::default();
