@@ -7,7 +7,7 @@ use rivven_core_types::{
     BrokerId, LeaderEpoch, Offset, PartitionEpoch, PartitionId, PartitionState, ReplicaLog,
 };
 
-use super::partition::{PartitionReplica, Role, empty_record};
+use super::partition::{Leader, PartitionReplica, Role, empty_record};
 
 /// This node's role for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -206,18 +206,11 @@ impl PartitionReplica {
                 reason: reason.as_str().into(),
                 corrupt: self.is_corrupt(),
             },
-            Role::Leader(leader) => {
-                let followers = leader.remotes.iter().map(|(broker, r)| ReplicaStatus {
-                    broker,
-                    log_end: r.progress.map(|p| p.log_end),
-                    durable_end: r.progress.map(|p| p.durable_end),
-                });
-                CompactRole::Leader {
-                    followers: followers.collect(),
-                    under_min_isr: self.is_under_min_isr(),
-                    markers: self.producers.markers_before(log.log_end()),
-                }
-            }
+            Role::Leader(leader) => CompactRole::Leader {
+                followers: followers_of(leader).collect(),
+                under_min_isr: self.is_under_min_isr(),
+                markers: self.producers.markers_before(log.log_end()),
+            },
         };
         CompactStatus {
             record: Arc::clone(&self.state),
@@ -230,4 +223,47 @@ impl PartitionReplica {
             last_epoch: log.last_epoch(),
         }
     }
+
+    /// Makes an earlier snapshot equal to [`Self::compact_status`] without an allocation. Returns `false`, and leaves
+    /// it alone, if the role or the partition state has changed since.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn refresh_status(&self, status: &mut CompactStatus, log: &dyn ReplicaLog) -> bool {
+        if !Arc::ptr_eq(&status.record, &self.state) {
+            return false;
+        }
+        let log_end = log.log_end();
+        match (&self.role, &mut status.role) {
+            (Role::Follower(_), CompactRole::Follower) => {}
+            (
+                Role::Leader(leader),
+                CompactRole::Leader {
+                    followers,
+                    under_min_isr,
+                    markers,
+                },
+            ) if followers.len() == leader.remotes.iter().count() => {
+                for (old, new) in followers.iter_mut().zip(followers_of(leader)) {
+                    *old = new;
+                }
+                *under_min_isr = self.is_under_min_isr();
+                *markers = self.producers.markers_before(log_end);
+            }
+            _ => return false,
+        }
+        status.high_watermark = self.high_watermark;
+        status.log_start = log.log_start();
+        status.log_end = log_end;
+        status.durable_end = log.durable_end();
+        status.size_bytes = log.size_bytes();
+        status.last_epoch = log.last_epoch();
+        true
+    }
+}
+
+fn followers_of(leader: &Leader) -> impl Iterator<Item = ReplicaStatus> {
+    leader.remotes.iter().map(|(broker, remote)| ReplicaStatus {
+        broker,
+        log_end: remote.progress.map(|p| p.log_end),
+        durable_end: remote.progress.map(|p| p.durable_end),
+    })
 }

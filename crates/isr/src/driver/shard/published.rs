@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 
-use rivven_core_types::{NodeEpoch, Offset, PartitionId, PartitionMap};
+use rivven_core_types::{NodeEpoch, Offset, PartitionId, PartitionMap, ReplicaLog};
 
 use crate::core::transactions::Unstable;
-use crate::core::{CompactStatus, LogConflict};
+use crate::core::{CompactStatus, LogConflict, PartitionReplica};
 
 /// The published statuses, by partition.
 pub(crate) type StatusTable = Arc<RwLock<Published>>;
@@ -31,6 +31,25 @@ pub(crate) struct Published {
 }
 
 impl Published {
+    /// Sets the status of an open replica. Mostly only its offsets have changed.
+    pub(crate) fn update(
+        &mut self,
+        partition: PartitionId,
+        core: &PartitionReplica,
+        log: &dyn ReplicaLog,
+    ) {
+        if let Some(status) = self.statuses.get_mut(&partition) {
+            let high_watermark = status.high_watermark();
+            let bytes = status.size_bytes();
+            if core.refresh_status(status, log) {
+                self.bytes = self.bytes - bytes + status.size_bytes();
+                *self.has_changed.get_mut() |= status.high_watermark() != high_watermark;
+                return;
+            }
+        }
+        self.set(partition, Some(core.compact_status(log)));
+    }
+
     /// Sets a partition's status, or removes it with `None`.
     pub(crate) fn set(&mut self, partition: PartitionId, status: Option<CompactStatus>) {
         let _before = match status.as_ref().and_then(CompactStatus::failure) {

@@ -7,7 +7,6 @@ use rivven_core_types::{
     Gather as _, LogError, NodeEpoch, Offset, PartitionId, PartitionMap, ProducerId, Shortage,
     Unpoisoned,
 };
-use rustc_hash::FxHashSet;
 
 use super::replica::Replica;
 use crate::config::ReplicationConfig;
@@ -49,8 +48,8 @@ pub(crate) struct Logs {
     rebuilds: u32,
     /// The replicas that a shortage of file descriptors or disk space has delayed.
     delayed: BTreeSet<PartitionId>,
-    /// Partitions whose published status may be stale.
-    changed: FxHashSet<PartitionId>,
+    /// Partitions whose published status may be stale. In their order, the replicas are close in memory.
+    changed: PartitionMap<()>,
     /// The checkpointed high watermarks of the logs that are not open yet. Loaded on first use.
     checkpoint: Option<BTreeMap<PartitionId, Offset>>,
     last_instance: u32,
@@ -66,7 +65,7 @@ impl Logs {
             delayed: BTreeSet::new(),
             corrupt: BTreeMap::new(),
             rebuilds: 0,
-            changed: FxHashSet::default(),
+            changed: PartitionMap::default(),
             checkpoint: None,
             last_instance: 0,
         }
@@ -150,7 +149,7 @@ impl Logs {
                     self.mark_failed(partition, &error, is_corrupt);
                 }
             }
-            let _new = self.changed.insert(partition);
+            self.changed.insert(partition, ());
         }
         self.get_mut(partition)
     }
@@ -272,7 +271,7 @@ impl Logs {
     fn close(&mut self, partition: PartitionId) -> Option<Box<Replica>> {
         let _found_in = self.corrupt.remove(&partition);
         let _torn = self.torn.remove(&partition);
-        let _new = self.changed.insert(partition);
+        self.changed.insert(partition, ());
         self.open.remove(&partition)
     }
 
@@ -331,7 +330,7 @@ impl Logs {
     /// Returns an open replica, and marks its published status as stale.
     pub(super) fn mark_changed(&mut self, partition: PartitionId) -> Option<&mut Replica> {
         let replica = self.open.get_mut(&partition)?;
-        let _new = self.changed.insert(partition);
+        self.changed.insert(partition, ());
         Some(replica)
     }
 
@@ -341,15 +340,14 @@ impl Logs {
             return;
         }
         let mut table = table.write().unpoisoned();
-        for partition in std::mem::take(&mut self.changed) {
+        for partition in std::mem::take(&mut self.changed).keys() {
             let failed =
                 |f: &OpenFailure| CompactStatus::failed(partition, &f.reason, f.is_corrupt);
             let replica = self.get(partition);
-            let status = match replica {
-                Some(replica) => Some(replica.core.compact_status(&*replica.log)),
-                None => self.failed.get(&partition).map(failed),
-            };
-            table.set(partition, status);
+            match replica {
+                Some(replica) => table.update(partition, &replica.core, &*replica.log),
+                None => table.set(partition, self.failed.get(&partition).map(failed)),
+            }
             if let Some(found_in) = self.corrupt.get(&partition) {
                 table.corrupt_in = table.corrupt_in.max(*found_in);
             }
