@@ -168,6 +168,9 @@ class Stage:
         """Runs the native client, once the disk has finished the work of earlier loads."""
         os.sync()
         before = self.begin()
+        if command == "produce":
+            # The balancer may demote a node with slow syncs. The figures then include that pause.
+            keys.setdefault("leaders_move", "true")
         done = self.native.run(
             command, topic, seconds=self.seconds, value_bytes=value_bytes, **keys
         )
