@@ -378,7 +378,7 @@ impl SegmentLog {
             .write(&mut self.segments, &mut buffer, self.flusher.gate())
     }
 
-    /// Checks the active segment if these batches need a write. Returns whether they go to its tail in memory.
+    /// Checks the active segment if these batches need a write or begin a tail. Returns whether they go to its tail in memory.
     fn prepare_active_segment(&self, batches: &[RecordBatch]) -> io::Result<bool> {
         let Some(active) = self.segments.last() else {
             return Ok(false);
@@ -389,7 +389,9 @@ impl SegmentLog {
         if !is_held {
             active.file.write_tail()?;
         }
-        if !is_held || !tail::fits_last_block(active.length, bytes) {
+        // Each settling of the journal ends the tail, so a busy log is checked at least that often.
+        let continues_tail = is_held && active.file.stored_length().is_some();
+        if !continues_tail || !tail::fits_last_block(active.length, bytes) {
             missing_files::check_active_segment(self.dir.files().vfs(), &self.segments)?;
         }
         Ok(is_held)

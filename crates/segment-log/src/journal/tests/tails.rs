@@ -151,6 +151,15 @@ fn a_tail_does_not_hide_that_another_program_has_truncated_its_file() {
 }
 
 #[test]
+fn a_record_that_comes_while_its_log_is_settled_finds_a_truncated_file() {
+    let (vfs, _logs, mut log) = begin();
+    let file = vfs.open(&segment_files(&vfs)[0], OpenMode::ReadWrite);
+    file.unwrap().set_len(10).unwrap();
+    log.segments()[0].file.empty_tail().unwrap();
+    assert!(matches!(append(&mut log), Err(LogError::Corrupt { .. })));
+}
+
+#[test]
 fn the_scrubber_and_a_closing_log_see_the_tail() {
     let (_, _logs, mut log) = begin();
     assert_eq!(
