@@ -100,9 +100,9 @@ impl ReplicationManager {
     ///
     /// It returns as soon as there is a record, with up to about 1 MiB of them. The result is empty
     /// if no record is committed at `from` within `max_wait` (at most 60 seconds). A follower learns
-    /// of a commit up to [`fetch_max_wait`](crate::ReplicationConfig::fetch_max_wait) after the
-    /// leader. Transaction markers are skipped, but the records of open and aborted transactions are
-    /// not: use [`ReplicationManager::read_batches`] for that.
+    /// of a commit about [`fetch_max_wait`](crate::ReplicationConfig::fetch_max_wait) after the
+    /// leader, and at worst three times as late. Transaction markers are skipped, but the records of
+    /// open and aborted transactions are not: use [`ReplicationManager::read_batches`] for that.
     ///
     /// # Errors
     /// [`ReplicationError::OffsetOutOfRange`] on the leader if `from` is outside the log. After
