@@ -6,8 +6,7 @@ use futures_util::stream::{FusedStream as _, FuturesOrdered};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
 
-use super::linger::Linger;
-use crate::runtime::{RaftInstant, sleep};
+use crate::runtime::sleep;
 use crate::types::TypeConfig;
 
 /// Sends up to `max_in_flight` requests concurrently and yields their outcomes in order.
@@ -15,11 +14,10 @@ use crate::types::TypeConfig;
 /// A request without entries carries only the commit index. It is held back while others are in
 /// flight, because its response would wait for theirs. Any later request replaces it: that one
 /// carries the commit index too, and openraft counts a response as acknowledging the earlier
-/// requests as well. It also waits as long as [`Linger`] says, and at least for `least_linger`. That saves
-/// half the messages of a group with few writers.
+/// requests as well. It also waits for `linger`, which saves half the messages of a group with few writers.
 pub(super) fn pipelined<'s, S, F>(
     input: S,
-    least_linger: Duration,
+    linger: Duration,
     max_in_flight: impl Fn() -> usize + Copy + Send + 's,
     call: impl Fn(AppendEntriesRequest<TypeConfig>) -> F + Send + 's,
 ) -> impl Stream<Item = F::Output> + Send + 's
@@ -27,21 +25,12 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 's,
     F: Future<Output: Send> + Send + 's,
 {
-    let linger = Linger::new(least_linger);
-    let state = (
-        input.fuse(),
-        FuturesOrdered::new(),
-        None,
-        None,
-        linger,
-        call,
-    );
+    let state = (input.fuse(), FuturesOrdered::new(), None, None, call);
     stream::unfold(
         state,
-        move |(mut input, mut calls, mut held, mut last_sent, mut linger, call)| async move {
+        move |(mut input, mut calls, mut held, mut last_sent, call)| async move {
             loop {
-                let wait = linger.wait();
-                if calls.is_empty() && (wait.is_zero() || input.is_terminated()) {
+                if calls.is_empty() && (linger.is_zero() || input.is_terminated()) {
                     calls.extend(held.take().map(&call));
                 }
                 let has_capacity =
@@ -53,13 +42,7 @@ where
                         let Some(rpc): Option<AppendEntriesRequest<TypeConfig>> = rpc else {
                             continue;
                         };
-                        let now = RaftInstant::after(Duration::ZERO);
-                        if rpc.entries.is_empty() {
-                            linger.on_commit(now);
-                        } else {
-                            linger.on_entries(now);
-                        }
-                        let may_linger = !wait.is_zero() && last_sent == Some(rpc.prev_log_id);
+                        let may_linger = !linger.is_zero() && last_sent == Some(rpc.prev_log_id);
                         if rpc.entries.is_empty() && (may_linger || !calls.is_empty()) {
                             held = Some(rpc);
                         } else {
@@ -69,12 +52,9 @@ where
                         }
                     }
                     outcome = calls.next(), if !calls.is_empty() => {
-                        return Some((outcome?, (input, calls, held, last_sent, linger, call)));
+                        return Some((outcome?, (input, calls, held, last_sent, call)));
                     }
-                    () = async { sleep(wait).await }, if lingers => {
-                        linger.on_timeout();
-                        calls.extend(held.take().map(&call));
-                    }
+                    () = async { sleep(linger).await }, if lingers => calls.extend(held.take().map(&call)),
                     else => return None,
                 }
             }
@@ -109,36 +89,6 @@ mod tests {
             assert_eq!(sent.next().now_or_never().flatten(), expected);
         }
         assert_eq!(sent.next().await, Some(0));
-    }
-
-    /// How many of 100 commit indexes are not sent at once. The client pauses before each write, and may wait until the
-    /// follower knows of its last one.
-    async fn delayed_commits(pause: Duration, waits_for_follower: bool) -> usize {
-        let (requests, mut queue) = mpsc::unbounded_channel();
-        let input = stream::poll_fn(move |cx| queue.poll_recv(cx));
-        let call = |rpc: AppendEntriesRequest<TypeConfig>| std::future::ready(rpc.entries.len());
-        let mut sent = Box::pin(pipelined(input, Duration::ZERO, || 8, call));
-        let mut delayed = 0;
-        for index in 0..100 {
-            tokio::time::advance(pause).await;
-            requests.send(request(index, 1, index)).unwrap();
-            assert_eq!(sent.next().now_or_never(), Some(Some(1)));
-            requests.send(request(index + 1, 0, index + 1)).unwrap();
-            if sent.next().now_or_never().is_none() {
-                delayed += 1;
-                if waits_for_follower {
-                    assert_eq!(sent.next().await, Some(0));
-                }
-            }
-        }
-        delayed
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_commit_index_waits_only_for_a_client_that_writes_again_at_once() {
-        assert_eq!(delayed_commits(Duration::ZERO, false).await, 68);
-        assert_eq!(delayed_commits(Duration::from_millis(2), false).await, 0);
-        assert_eq!(delayed_commits(Duration::ZERO, true).await, 3);
     }
 
     /// A request with `entries` entries after index `prev`, and the commit index `commit`.
