@@ -77,6 +77,10 @@ impl RemoteTier for NodeTier {
         Some(log)
     }
 
+    fn is_deleted(&self, id: PartitionId) -> bool {
+        self.state.current().partition(&id).is_none()
+    }
+
     fn local_limits(&self, id: PartitionId, epoch: LeaderEpoch) -> LocalLimits {
         let (state, mut limits) = (self.state.current(), LocalLimits::default());
         let remote = remote_log(&state, id);

@@ -4,6 +4,7 @@ mod cluster;
 mod compaction;
 mod conflicts;
 mod corruption;
+mod deleted_tier;
 mod disk_full;
 mod events;
 mod failures;

@@ -30,6 +30,12 @@ pub trait RemoteTier: std::fmt::Debug + Send + Sync + 'static {
     /// without chains while it stores records that were deleted for its clients.
     fn log(&self, partition: PartitionId) -> Option<RemoteLog>;
 
+    /// Whether the partition's topic was deleted. Its remote log is gone at once, while the local one remains
+    /// until the next [`crate::MetadataUpdate`]. Reads must not take that for a new log start offset.
+    fn is_deleted(&self, _partition: PartitionId) -> bool {
+        false
+    }
+
     /// The limits for a log whose settings are those of this leader epoch.
     fn local_limits(&self, partition: PartitionId, epoch: LeaderEpoch) -> LocalLimits;
 

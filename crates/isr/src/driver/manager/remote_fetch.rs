@@ -49,7 +49,11 @@ impl ReplicationManager {
                 }) => (log_start, log_end),
                 Err(_) => continue,
             };
-            let Some(remote) = tier.log(wanted.partition) else {
+            let partition = wanted.partition;
+            let Some(remote) = tier.log(partition) else {
+                if response.is_err() && tier.is_deleted(partition) {
+                    *response = Err(ReplicationError::UnknownPartition { partition });
+                }
                 continue;
             };
             let log_start = tier::log_start(&remote, local_start);

@@ -104,6 +104,10 @@ impl ReplicationManager {
         local: Option<TimestampedOffset>,
     ) -> Result<Option<TimestampedOffset>, ReplicationError> {
         let Some((tier, remote)) = self.remote(partition) else {
+            let tier = self.inner.cleanup.tier();
+            if tier.is_some_and(|tier| tier.is_deleted(partition)) {
+                return Err(ReplicationError::UnknownPartition { partition });
+            }
             return Ok(local);
         };
         let near_end = |distance: i64| {
