@@ -16,6 +16,8 @@ mod roles;
 mod rules;
 mod sessions;
 mod sim;
+#[cfg(feature = "tokio")]
+mod status;
 mod storage;
 mod support;
 mod transactions;

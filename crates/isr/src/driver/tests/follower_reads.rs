@@ -82,3 +82,16 @@ async fn only_a_follower_with_readers_gets_every_high_watermark_at_once() {
         "{costs:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_without_readers_learns_the_last_high_watermark_of_a_busy_partition() {
+    let cluster = Cluster::start(Durability::Fsync, 2).await;
+    for _ in 0..50 {
+        let _done = cluster.produce(1, batch("x"), Acks::All).await.unwrap();
+    }
+    let committed = tokio::time::Instant::now();
+    cluster
+        .until("told", 2, |s| s.high_watermark == at(50))
+        .await;
+    assert!(committed.elapsed() <= 3 * config().fetch_max_wait);
+}
