@@ -303,7 +303,7 @@ impl ClusterCoordinator {
             }
         });
         control.start(Job::new("the list of peer addresses"), |node| async move {
-            follow_addresses(node.context()).await;
+            follow_addresses(node.context(), &node.inner.detector).await;
         });
         control.start(Job::new(default_min_isr::JOB), default_min_isr::report);
         control.start_vital(

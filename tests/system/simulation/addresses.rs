@@ -40,3 +40,39 @@ async fn nodes_on_new_addresses_or_on_each_others_are_healthy_within_five_second
         }
     }
 }
+
+/// The only seed is a follower. The leader and the learners know only each other's old addresses.
+#[tokio::test(start_paused = true)]
+async fn moved_learners_meet_a_moved_leader_that_is_no_seed() {
+    let mut cluster = SimCluster::start_and_join(1, 4, 1).await.unwrap();
+    let seed = |cluster: &SimCluster| cluster.nodes[0].coordinator.clone().unwrap();
+    let is_settled = |cluster: &SimCluster| {
+        all_active(cluster) && cluster.running().all(|n| n.raft_status().voters.len() == 3)
+    };
+    assert!(cluster.wait(LIMIT, is_settled).await);
+    let is_voter = |n: &usize| {
+        let node = cluster.nodes[*n].coordinator.as_ref().unwrap();
+        let voters = node.raft_status().voters;
+        voters.iter().any(|v| v.name == node.config().node.name)
+    };
+    let (voters, learners): (Vec<usize>, Vec<usize>) = (0..5).partition(is_voter);
+    for n in 0..5 {
+        cluster.kill(n);
+        let address = cluster.new_address();
+        cluster.move_node(n, address);
+    }
+    for &n in &voters {
+        cluster.boot(n).await.unwrap();
+    }
+    assert!(cluster.wait(LIMIT, all_active).await);
+    if cluster.controller() == Some(0) {
+        let successor = cluster.nodes[voters[1]].coordinator.clone().unwrap();
+        let name = &successor.config().node.name;
+        seed(&cluster).transfer_controller(name).await.unwrap();
+    }
+    for &n in &learners {
+        cluster.boot(n).await.unwrap();
+    }
+    assert!(cluster.wait(Duration::from_secs(10), all_active).await);
+    assert_ne!(cluster.controller(), Some(0));
+}

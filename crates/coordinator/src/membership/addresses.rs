@@ -5,12 +5,17 @@ use std::sync::Arc;
 
 use rivven_core_types::{Address, FencedState, Gather as _, NodeName};
 
+use super::failure_detector::FailureDetector;
 use crate::context::NodeContext;
 
-/// Passes peer addresses to the transport. They come from the members of the metadata Raft group
-/// and from broker registrations, which take precedence. Only changes are passed on, so that a
-/// stale entry does not overwrite an address that the transport has learned since.
-pub(crate) async fn follow_addresses(context: &NodeContext) {
+/// Passes peer addresses to the transport. They come from the members of the metadata Raft group,
+/// from broker registrations and from SWIM's live members, and each source overrides the one before.
+/// A node cannot register until it has met the Raft leader. If both have moved, only gossip connects them.
+///
+/// Only changes are passed on, so that a stale entry does not overwrite an address that the transport
+/// has learned since.
+pub(crate) async fn follow_addresses(context: &NodeContext, detector: &FailureDetector) {
+    let mut gossiped = detector.watch_addresses();
     let mut states = context.state.subscribe();
     let mut status = context.rafts.metadata().watch_status();
     let mut previous = BTreeMap::new();
@@ -27,6 +32,12 @@ pub(crate) async fn follow_addresses(context: &NodeContext) {
         let brokers = state.brokers().filter(|b| b.state != FencedState::Removed);
         addresses.extend(brokers.map(|b| (b.info.name.clone(), b.info.cluster_addr.clone())));
         addresses.remove(context.name());
+        for (name, live) in gossiped.borrow_and_update().iter() {
+            // SWIM is only a hint, so it adds no peer.
+            if let Some(address) = addresses.get_mut(name) {
+                address.clone_from(live);
+            }
+        }
         for (name, address) in &addresses {
             if previous.get(name) != Some(address) {
                 context.network.rpc.add_peer(name.clone(), address.clone());
@@ -37,6 +48,7 @@ pub(crate) async fn follow_addresses(context: &NodeContext) {
             biased;
             changed = states.changed() => changed.is_ok(),
             changed = status.changed() => changed.is_ok(),
+            changed = gossiped.changed() => changed.is_ok(),
         };
         if !changed {
             return;

@@ -1,8 +1,9 @@
 //! Runs SWIM on this node. Its view is only a hint: the metadata decides which brokers are active.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use rivven_core_types::{Address, ClusterId, FencedState, NodeName};
+use rivven_core_types::{Address, ClusterId, FencedState, Gather as _, NodeName};
 use rivven_metadata::ClusterState;
 use rivven_swim::{ClusterTag, MAX_SEEDS, MemberState, Membership, SwimPorts};
 use tokio::sync::watch;
@@ -12,16 +13,19 @@ use super::probe::MemberProbe;
 use crate::context::NodeContext;
 use crate::error::CoordinatorError;
 
+type Addresses = BTreeMap<NodeName, Address>;
+
 /// The SWIM failure detector. It runs once the node belongs to a cluster, and never in standalone
 /// mode.
 #[derive(Default)]
 pub(crate) struct FailureDetector {
     swim: OnceLock<Membership>,
+    addresses: watch::Sender<Addresses>,
 }
 
 impl FailureDetector {
-    /// Starts SWIM, which runs until `shutdown` is true. Returns the task that contacts the seeds and
-    /// stores a raised boot id.
+    /// Starts SWIM, which runs until `shutdown` is true. Returns the task that contacts the seeds,
+    /// stores a raised boot id and publishes the members' addresses.
     pub(crate) async fn start(
         &self,
         context: &NodeContext,
@@ -52,6 +56,7 @@ impl FailureDetector {
             Arc::clone(&context.ports.io),
         );
         let data_dir = context.config.data_dir.clone();
+        let addresses = self.addresses.clone();
         Ok(async move {
             // SWIM keeps contacting the seeds, so an unreachable seed is not an error.
             let join = async {
@@ -60,8 +65,13 @@ impl FailureDetector {
                 }
             };
             let store = boot_counter::follow(swim.events(), boot_id, disk, &data_dir);
-            futures_util::future::join(join, store).await;
+            futures_util::future::join3(join, store, publish_addresses(&swim, &addresses)).await;
         })
+    }
+
+    /// The addresses of the live members. There are none until SWIM runs.
+    pub(crate) fn watch_addresses(&self) -> watch::Receiver<Addresses> {
+        self.addresses.subscribe()
     }
 
     pub(crate) fn swim(&self) -> Option<Membership> {
@@ -93,6 +103,14 @@ impl FailureDetector {
         {
             tracing::debug!(%error, "no member acknowledged the leave");
         }
+    }
+}
+
+async fn publish_addresses(swim: &Membership, addresses: &watch::Sender<Addresses>) {
+    let mut views = swim.views();
+    while let Some(view) = views.next().await {
+        let live = view.live().map(|it| (it.name().clone(), it.addr().clone()));
+        addresses.send_replace(live.gather());
     }
 }
 
