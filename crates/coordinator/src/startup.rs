@@ -121,6 +121,7 @@ impl ClusterCoordinator {
         ports.vfs = Arc::new(ballast.clone());
         let held = Held::new(Arc::clone(&anchored), ballast.clone(), &mut ports.io);
         let identity = data_dir::load_identity(&config, &ports).await?;
+        let has_run_before = !identity.stores_created.is_empty();
         let network = ports.network.bind(NetworkIdentity {
             name: config.node.name.clone(),
             incarnation: identity.incarnation,
@@ -200,6 +201,9 @@ impl ClusterCoordinator {
         let file = Arc::clone(&recovery);
         let producer_ids = Arc::new(ProducerIds::new(move || file.is_pending()));
         let generations = Generations::new(&context, generations, recovery, mark, gate);
+        if has_run_before {
+            generations.close_without_voters();
+        }
         let mut groups = group_service(&context, shared.groups.clone(), limits);
         let replicas = Arc::new(replicas);
         let session = watch::Sender::new(SessionStatus::NONE);

@@ -321,3 +321,30 @@ async fn restored_nodes_on_new_hosts_find_each_other_through_the_seeds() {
     assert!(cluster.wait(2 * LIMIT, is_whole).await);
     assert_eq!(any(&cluster).cluster_state().topics().count(), 1);
 }
+
+/// The copy knows no voter that could tell it how old it is, and the leader counts on entries that it lacks.
+#[tokio::test(start_paused = true)]
+async fn a_copy_from_before_the_first_raft_entry_is_recognised_and_catches_up() {
+    let (voter, learner) = (2, 3);
+    for (n, is_marked) in [
+        (voter, false),
+        (voter, true),
+        (learner, false),
+        (learner, true),
+    ] {
+        let mut cluster = SimCluster::start_and_join(3, 1, 1).await.unwrap();
+        let copied = cluster.nodes[n].coordinator.clone().unwrap();
+        assert_eq!(copied.raft_status().voters, []);
+        let backup = cluster.nodes[n].disk.copy().restart_process();
+        assert!(cluster.wait(LIMIT, all_active).await);
+        cluster.wait(Duration::from_secs(3), |_| false).await;
+        assert_ne!(cluster.controller(), Some(n));
+        let term = any(&cluster).raft_status().term;
+
+        cluster.kill(n);
+        cluster.nodes[n].disk = if is_marked { marked(backup) } else { backup };
+        cluster.boot(n).await.unwrap();
+        assert!(cluster.wait(LIMIT, all_active).await, "{n} {is_marked}");
+        assert_eq!(any(&cluster).raft_status().term, term, "{n} {is_marked}");
+    }
+}

@@ -73,6 +73,8 @@ struct Progress {
     /// The initial voters, if this process took part in forming the cluster. Cleared once
     /// `ClusterCoordinator::ready` has succeeded.
     founders: Vec<NodeName>,
+    /// The members of an existing cluster that replied to the last round of probes.
+    members: Vec<MemberInfo>,
 }
 
 impl Bootstrapper {
@@ -107,6 +109,11 @@ impl Bootstrapper {
 
     pub(crate) fn founders(&self) -> Vec<NodeName> {
         lock(&self.progress).founders.clone()
+    }
+
+    /// The members of the cluster that this node is joining, as far as the seeds have shown them.
+    pub(crate) fn members_found(&self) -> Vec<MemberInfo> {
+        lock(&self.progress).members.clone()
     }
 
     pub(crate) fn forget_founders(&self) {
@@ -179,6 +186,8 @@ impl Bootstrapper {
                     }
                 }
                 Decision::Join { cluster, members } => {
+                    let found = members.iter().filter_map(|address| replies.get(address));
+                    lock(&self.progress).members = found.map(|it| it.node.clone()).collect();
                     let report = round % REPORT_INTERVAL_ROUNDS == REPORT_INTERVAL_ROUNDS - 1;
                     let asked: Vec<_> = members.iter().map(Address::to_string).collect();
                     let asked = format!("it has asked [{}] to admit it", asked.join(", "));

@@ -76,6 +76,8 @@ pub(super) async fn watch_removal(node: ClusterCoordinator) {
 /// Compares generations with the voters. A generation is a counter on disk that reveals a restored
 /// or cloned data directory. Reports a fatal error if the node must not run on its data directory.
 pub(super) async fn watch_generations(inner: Arc<Inner>) {
+    let members = || inner.bootstrapper.members_found();
+    inner.generations.learn_voters(members).await;
     let exchange = async {
         let error = inner.generations.run().await;
         inner.lifecycle.fail(error);

@@ -4,6 +4,7 @@
 //! until it has caught up. The survivors of a lost quorum go through the same quarantine, which
 //! elects the most up-to-date log among them.
 
+mod empty_log;
 mod restored;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use rivven_core_types::{
 
 use super::gate::{Access, SharedGate};
 use super::messages::{Announcement, GENERATION, Generation, Report};
-use super::quarantine::{Quarantines, report_group};
+use super::quarantine::{Quarantines, Roles, report_group};
 use super::record::{Condition, RecordFile};
 use crate::context::NodeContext;
 use crate::environment::blocking;
@@ -58,6 +59,8 @@ struct Progress {
     has_saved_staleness: bool,
     /// The peers to which the last announcement failed, with the error.
     unresponsive: BTreeMap<NodeName, String>,
+    /// The other voters according to a peer. They count while this node's Raft logs name none.
+    reported_voters: BTreeSet<NodeName>,
 }
 
 /// This node's side of the exchange of generations, the on-disk counters that reveal an older copy
@@ -108,6 +111,7 @@ impl Generations {
             is_registering: false,
             has_saved_staleness: false,
             unresponsive: BTreeMap::new(),
+            reported_voters: BTreeSet::new(),
         };
         let this = Self {
             name: config.node.name.clone(),
@@ -182,7 +186,11 @@ impl Generations {
     }
 
     fn other_voters(&self) -> BTreeSet<NodeName> {
-        self.rafts.other_voters(&self.name)
+        let mut voters = self.rafts.other_voters(&self.name);
+        if voters.is_empty() && !self.rafts.metadata().is_initialized() {
+            voters.clone_from(&lock(&self.progress).reported_voters);
+        }
+        voters
     }
 
     /// The peers that store this node's generation.
@@ -360,7 +368,12 @@ impl Generations {
                     .partition(|(peer, report)| self.disagrees_on_recovery(peer, report));
                 self.restore.offer_plan(unaware.keys()).await;
                 leaders = self.learn_leaders(&reports);
-                quarantines.steer(&self.name, &survivors, &self.rafts, &self.gate, &reports);
+                let roles = Roles {
+                    own: &self.name,
+                    voters: &self.other_voters(),
+                    survivors: &survivors,
+                };
+                quarantines.steer(&roles, &self.rafts, &self.gate, &reports);
                 round = round.wrapping_add(1);
                 if round.is_multiple_of(REPORT_ROUNDS) {
                     let silent = peers.iter().filter(|peer| !reports.contains_key(*peer));

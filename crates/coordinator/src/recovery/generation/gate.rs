@@ -35,6 +35,8 @@ pub(super) struct Gate {
     pub(super) access: [Access; GROUP_COUNT],
     /// The voters that have not yet compared generations with this process.
     pub(super) unchecked: BTreeSet<NodeName>,
+    /// Set while the node does not know with whom it must compare generations. No Raft message passes.
+    pub(super) awaits_voters: bool,
     /// A peer that reported that the cluster was recovered from a lost quorum without this node.
     /// Once this is set, no Raft message passes.
     pub(super) excluded_by: Option<NodeName>,
@@ -46,12 +48,16 @@ impl Gate {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.excluded_by.is_none() && self.access.iter().all(|access| *access == Access::Open)
+        !self.is_shut() && self.access.iter().all(|access| *access == Access::Open)
+    }
+
+    const fn is_shut(&self) -> bool {
+        self.awaits_voters || self.excluded_by.is_some()
     }
 
     fn admits(&self, peer: &NodeName, group: RaftGroupId, kind: RpcKind, way: Direction) -> bool {
         match &self.access[index_of(group)] {
-            _ if self.excluded_by.is_some() => false,
+            _ if self.is_shut() => false,
             Access::Closed => false,
             Access::Open => !self.unchecked.contains(peer),
             Access::Follow(trusted) if trusted != peer => false,

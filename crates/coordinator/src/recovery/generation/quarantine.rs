@@ -67,17 +67,25 @@ fn without_leader(local: &LocalView, reports: &BTreeMap<&NodeName, &GroupReport>
     }
 }
 
+/// The nodes whose reports decide a quarantine.
+pub(super) struct Roles<'a> {
+    pub(super) own: &'a NodeName,
+    /// The other voters of any Raft group.
+    pub(super) voters: &'a BTreeSet<NodeName>,
+    /// The other survivors of a pending recovery. They count as the voters.
+    pub(super) survivors: &'a BTreeSet<NodeName>,
+}
+
 /// The quarantine of each Raft group.
 #[derive(Default)]
 pub(super) struct Quarantines([Quarantine; GROUP_COUNT]);
 
 impl Quarantines {
-    /// Updates which Raft messages `gate` lets pass, for each group in which this node (`own`) has
-    /// not caught up yet. The other `survivors` of a pending recovery count as the voters.
+    /// Updates which Raft messages `gate` lets pass, for each group in which this node has not
+    /// caught up yet.
     pub(super) fn steer(
         &mut self,
-        own: &NodeName,
-        survivors: &BTreeSet<NodeName>,
+        roles: &Roles<'_>,
         rafts: &RaftGroups,
         gate: &SharedGate,
         reports: &BTreeMap<NodeName, Report>,
@@ -85,16 +93,16 @@ impl Quarantines {
         for (index, (raft, quarantine)) in rafts.iter().zip(&mut self.0).enumerate() {
             let status = raft.status();
             let mut other_voters: Vec<_> = status.voters.into_iter().map(|v| v.name).collect();
-            if !survivors.is_empty() {
+            if !roles.survivors.is_empty() {
                 // Use the survivors as the voters. Until this node has caught up, the leader's log
                 // may have replaced the entry that made them the voters.
-                other_voters = survivors.iter().cloned().collect();
+                other_voters = roles.survivors.iter().cloned().collect();
             } else if other_voters.is_empty() {
                 // The data directory was copied before this node joined the group, so use the
-                // voters of its other groups.
-                other_voters.extend(rafts.other_voters(own));
+                // voters of the others.
+                other_voters.extend(roles.voters.iter().cloned());
             }
-            other_voters.retain(|name| name != own);
+            other_voters.retain(|name| name != roles.own);
             let local = LocalView {
                 term: status.term,
                 last_log: raft.last_log_id(),

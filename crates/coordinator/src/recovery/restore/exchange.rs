@@ -22,6 +22,7 @@ use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
 use crate::peers::{Codec, Method};
 use crate::raft::registry::RaftGroups;
+use crate::raft::state_watch::StateWatch;
 use crate::recovery::quorum_record::{Cohort, RecoveryFile};
 use crate::sync::lock;
 
@@ -51,6 +52,7 @@ pub(crate) struct Restore {
     progress: Mutex<Progress>,
     recovery: Arc<RecoveryFile>,
     rafts: RaftGroups,
+    state: StateWatch,
     network: Arc<dyn ClusterNetwork>,
     call_deadline: Duration,
     vfs: Arc<dyn Vfs>,
@@ -76,6 +78,7 @@ impl Restore {
             }),
             recovery,
             rafts: context.rafts.clone(),
+            state: context.state.clone(),
             network: Arc::clone(&context.network.rpc),
             call_deadline: context.config.raft.deadline(CALL_DEADLINE),
             vfs: Arc::clone(&context.ports.vfs),
@@ -169,9 +172,12 @@ impl Restore {
         let (metadata, mark) = (self.rafts.metadata(), self.mark().unwrap_or_default());
         let status = metadata.status();
         let announced = lock(&self.progress).announced.clone();
+        let state = self.state.current();
         let current = |member: Member| {
             let mut node = Node::from(member);
-            if let Some(address) = announced.get(&node.name) {
+            let record = state.broker_by_raft_id(node.raft_id);
+            let registered = record.map(|record| &record.info.cluster_addr);
+            if let Some(address) = announced.get(&node.name).or(registered) {
                 node.address = address.clone();
             }
             node
@@ -210,11 +216,36 @@ impl Restore {
         self.network.add_peer(peer.clone(), address);
     }
 
+    /// Asks the peers that have made contact for the other voters of the metadata group, and lets this node reach
+    /// those. Returns `None` if no peer knows them.
+    pub(crate) async fn ask_for_voters(&self) -> Option<BTreeSet<NodeName>> {
+        let announced = lock(&self.progress).announced.clone();
+        for peer in announced.keys() {
+            let theirs = match self.ask(peer, &self.standing(true)).await {
+                Ok(theirs) if !theirs.voters.is_empty() => theirs,
+                // An earlier release cannot say, so it stands in for the voters.
+                Err(RpcError::UnknownKind { .. }) => return Some(BTreeSet::from([peer.clone()])),
+                Ok(_) | Err(_) => continue,
+            };
+            self.learn_from(&theirs);
+            let mut voters = theirs.voters;
+            voters.retain(|voter| voter.name != self.own.name);
+            for voter in &voters {
+                let address = announced.get(&voter.name).unwrap_or(&voter.address);
+                self.network.add_peer(voter.name.clone(), address.clone());
+            }
+            return Some(voters.into_iter().map(|voter| voter.name).gather());
+        }
+        None
+    }
+
     /// Asks one of the `responding` peers where the other members are. A recovery needs each pair of nodes to meet, and
     /// two that have both moved and are no seeds have no other way. The peers take turns, because some know only old addresses.
+    /// A node without a Raft log has no other way either.
     pub(crate) async fn locate_silent(&self, responding: Vec<&NodeName>, round: u32) {
         let is_recovering = self.is_waiting() || self.recovery.awaits_survivors();
-        if !is_recovering || responding.is_empty() || !round.is_multiple_of(LOCATE_ROUNDS) {
+        let needs_help = is_recovering || !self.rafts.metadata().is_initialized();
+        if !needs_help || responding.is_empty() || !round.is_multiple_of(LOCATE_ROUNDS) {
             return;
         }
         let asked = responding[(round / LOCATE_ROUNDS) as usize % responding.len()];
