@@ -15,7 +15,7 @@ pub struct LocalLimits {
     pub expired: Offset,
     /// Only the records below this offset may go. `None` leaves that to the log's settings.
     pub uploaded: Option<Offset>,
-    /// From this offset on, the batches that a producer may retry stay while the disk has room.
+    /// From this offset on, the batches that a producer may retry stay, even on a full disk.
     pub recent: Offset,
 }
 

@@ -17,7 +17,7 @@ pub(super) fn deletable(cleanup: &Cleanup, core: &PartitionReplica) -> (Deletabl
         .map(|tier| tier.local_limits(state.id, state.leader_epoch))
         .unwrap_or_default();
     let deletable = match limits.uploaded {
-        Some(end) if is_short => Deletable::Tiered(end),
+        // This holds on a full disk too. A replica that lacks these batches would store their retries twice.
         Some(end) => Deletable::Tiered(
             core.first_retriable_batch(limits.recent)
                 .map_or(end, |first| first.min(end)),

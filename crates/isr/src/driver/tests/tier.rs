@@ -1,13 +1,14 @@
-//! A tiered topic is deleted, and its local log is still there.
+//! The local log of a tiered partition.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use rivven_core_types::remote::{BlobError, RemoteLog};
 use rivven_core_types::{
-    BoxFuture, Durability, EpochEnd, LeaderEpoch, Offset, PartitionId, TimestampedOffset,
+    BoxFuture, DiskRoom, Durability, EpochEnd, LeaderEpoch, LogConfig, Offset, PartitionId,
+    TimestampedOffset,
 };
 
 use super::support::*;
@@ -20,6 +21,7 @@ use crate::{
 #[derive(Debug, Default)]
 struct Empty {
     is_deleted: AtomicBool,
+    limits: Mutex<LocalLimits>,
 }
 
 type Lookup<'a, T> = BoxFuture<'a, Result<Option<T>, BlobError>>;
@@ -38,7 +40,7 @@ impl RemoteTier for Empty {
     }
 
     fn local_limits(&self, _: PartitionId, _: LeaderEpoch) -> LocalLimits {
-        LocalLimits::default()
+        *self.limits.lock().unwrap()
     }
 
     fn holds_logs(&self) -> bool {
@@ -100,4 +102,33 @@ async fn a_consumer_hears_that_the_topic_is_gone_and_not_that_its_offset_is_out_
     let below_start = read(&leader, partition, 0, Duration::ZERO).await;
     assert_eq!(below_start, Err(unknown.clone()));
     assert_eq!(earliest().await, Err(unknown));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_keeps_the_uploaded_batches_that_a_producer_may_retry() {
+    let cluster = Cluster::start(Durability::Fsync, 2).await;
+    let (leader, partition) = (cluster.node(1), cluster.partition);
+    let tier = Arc::new(Empty::default());
+    tier.limits.lock().unwrap().uploaded = Some(Offset::ZERO);
+    leader.set_remote_tier(tier.clone());
+    let mut update = update(broker(1), vec![cluster.record()]);
+    let config = LogConfig {
+        retention_bytes: Some(0),
+        segment_bytes: 1,
+        ..LogConfig::default()
+    };
+    update.log_configs.insert(partition.topic, config);
+    leader.apply(update).await.unwrap();
+    for batch in [batch("a"), idempotent(0), batch("b"), batch("c")] {
+        let _done = cluster.produce(1, batch, Acks::All).await.unwrap();
+    }
+    let (free, total) = (0, 1_000_000_000);
+    cluster.stores[&broker(1)].set_room(DiskRoom { free, total });
+    until("the disk is full", || !leader.takes_records()).await;
+
+    tier.limits.lock().unwrap().uploaded = Some(at(3));
+    cluster.until("trimmed", 1, |s| s.log_start > at(0)).await;
+    assert_eq!(leader.status(partition).unwrap().log_start, at(1));
+    tier.limits.lock().unwrap().recent = at(2);
+    cluster.until("trimmed", 1, |s| s.log_start == at(3)).await;
 }
