@@ -57,12 +57,19 @@ impl Quarantine {
 /// leader. The others may need this node's vote: there are only two voters, or several nodes were
 /// restored. Once every voter has reported, electing the most up-to-date log loses nothing that any
 /// disk still holds.
+///
+/// Among equal logs, that of an unconfirmed leader is chosen. Its quorum may need this node, and its
+/// followers do not campaign while they hear from it.
 fn without_leader(local: &LocalView, reports: &BTreeMap<&NodeName, &GroupReport>) -> Access {
-    let log_of = |name| Some((reports.get(name)?.last_log, name));
+    let log_of = |name| {
+        let report = reports.get(name)?;
+        let leads = matches!(&report.leader, Some((leader, _)) if leader == name);
+        Some((report.last_log, leads, name))
+    };
     let logs: Option<Vec<_>> = local.other_voters.iter().map(log_of).collect();
     match logs.map(|logs| logs.into_iter().max()) {
         None => Access::Closed,
-        Some(Some((best, name))) if best > local.last_log => Access::Follow(name.clone()),
+        Some(Some((best, _, name))) if best > local.last_log => Access::Follow(name.clone()),
         Some(_) => Access::Open,
     }
 }
@@ -197,6 +204,19 @@ mod tests {
         let all = [follower(2, 9), follower(3, 8)];
         assert_eq!(decide(state, (1, 5), &all), Access::Follow(name("b")));
         assert_eq!(decide(state, (3, 8), &all), Access::Open);
+    }
+
+    #[test]
+    fn it_follows_a_leader_that_lacks_its_acknowledgement_and_not_that_leaders_follower() {
+        let state = &mut Quarantine::default();
+        let led_by_a = |index| GroupReport {
+            leader: Some((name("a"), "host:1".parse().unwrap())),
+            ..follower(2, index)
+        };
+        let equal = [led_by_a(9), led_by_a(9)];
+        assert_eq!(decide(state, (1, 5), &equal), Access::Follow(name("a")));
+        let behind = [led_by_a(8), led_by_a(9)];
+        assert_eq!(decide(state, (1, 5), &behind), Access::Follow(name("b")));
     }
 
     #[test]
