@@ -28,7 +28,7 @@ pub(crate) const COMMAND: Command = Command {
         Benches are built with the profile profiling; RIVVEN_NODE names another node binary.\n\n\
         The bench kafka needs a JDK 17, Maven, OpenSSL 3 and Python 3.11, and takes these options:\n  \
         --loads A,B       headline (small, java, bulk, tls, links, links-1, consume, steady, tail,\n                    \
-        hot-paced), catch-up, first, spread, hot-batched, hot, idle, failover,\n                    \
+        paced, hot-paced), catch-up, first, spread, hot-batched, hot, idle, failover,\n                    \
         transactions (default all). links and links-1 need root. One load of\n                    \
         transactions is txn-PRODUCERSxPARTITIONS, with 1, 16 or 256 and 1 or 16\n  \
         --transaction-version N  The protocol of those loads, 1 or 2 (default 2)\n  \

@@ -22,14 +22,14 @@ PEERS = {"replicated": "kafka", "fsync": "kafka-fsync"}
 DRIVERS = ("native", "tools")
 # Records per second of the paced loads.
 STEADY_RATE, SPREAD_RATE, HOT_RATE, TAIL_RATE = 20_000, 5_000, 10_000, 10_000
-OFFERED = {"steady": STEADY_RATE, "hot-paced": HOT_RATE, "tail": TAIL_RATE}
+OFFERED = {"steady": STEADY_RATE, "paced": HOT_RATE, "hot-paced": HOT_RATE, "tail": TAIL_RATE}
 # A paced load is sustained if this share of its rate is reached.
 SUSTAINED = 0.95
 ROUND_TRIP_MS = 20
 # The partitions of each load over slow links.
 LINKS = {"links": 6, "links-1": 1}
 # These loads last for `--seconds`, with the first client that drives them.
-HEADLINE = ("small", "java", "bulk", "tls", *LINKS, "consume", "steady", "tail", "hot-paced")
+HEADLINE = ("small", "java", "bulk", "tls", *LINKS, "consume", *OFFERED)
 # Kafka is warm when the rates of this many rounds are within this share of their median, and the
 # JIT compiler took at most this share of the brokers' CPU time in the last round.
 STABLE_ROUNDS, STABLE_SHARE, STABLE_JIT_PERCENT = 3, 0.1, 10
@@ -75,7 +75,11 @@ LOADS: dict[str, tuple[str, tuple[str, ...]]] = {
         f"{TAIL_RATE:,}/s of 1 KiB, three tailing groups",
         ("visible_p99_ms", "visible_p50_ms", "visible_p999_ms", "gap_ms", "cpu_percent"),
     ),
-    "hot-paced": (f"{HOT_RATE:,}/s over 1,000 partitions", ("p99_ms", "p50_ms", *WORST, "rss_mb")),
+    "paced": (f"{HOT_RATE:,}/s over 6 partitions", ("p99_ms", "p50_ms", *WORST, "cpu_percent")),
+    "hot-paced": (
+        f"{HOT_RATE:,}/s over 1,000 partitions",
+        ("p99_ms", "p50_ms", *WORST, "cpu_percent", "rss_mb"),
+    ),
     "catch-up": ("Catching up from disk beside a producer", ("mb_per_s", "p99_ms")),
     "first": ("First writes to 300 new partitions", ("p50_ms", "second_p50_ms", "create_ms")),
     "spread": (f"{SPREAD_RATE:,}/s over 300 partitions", ("p99_ms", "p50_ms")),

@@ -360,6 +360,12 @@ def many(stage: Stage) -> None:
         stage.measure("spread", lambda: stage.produce(topic, batch_records=batch, rate=SPREAD_RATE))
 
 
+def paced(stage: Stage) -> None:
+    """The rate of `hot-paced` on few partitions, which shows what the many cost."""
+    with stage.topic(FEW) as topic:
+        stage.record("paced", stage.produce(topic, batch_records=SMALL_BATCH, rate=HOT_RATE))
+
+
 def hot(stage: Stage) -> None:
     with stage.topic(HOT) as topic:
         batch = SMALL_BATCH
@@ -475,6 +481,7 @@ SCENES = [
     Scene("tools", ("bulk", "consume"), bulk_with_tools),
     Scene("native", ("first", "spread"), many),
     Scene("tools", ("first", "spread"), many_with_tools),
+    Scene("native", ("paced",), paced),
     Scene("native", ("hot-paced", "hot-batched", "hot"), hot),
     TRANSACT,
     FAILOVER,

@@ -79,7 +79,8 @@ class Part:
         }
 
 
-WIDE = Part("bench kafka --publish, wide", "wide", ("tls", "links-1", "hot-paced", "first"))
+WIDE_LOADS = ("tls", "links-1", "paced", "hot-paced", "first")
+WIDE = Part("bench kafka --publish, wide", "wide", WIDE_LOADS)
 PLAIN = Part("bench kafka --publish", "kafka", LOADS.keys() - {*TRANSACTIONS, *WIDE.loads})
 TRANSACTIONAL = Part("bench kafka --publish, transactions", "transactions", TRANSACTIONS)
 
