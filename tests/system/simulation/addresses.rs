@@ -76,3 +76,29 @@ async fn moved_learners_meet_a_moved_leader_that_is_no_seed() {
     assert!(cluster.wait(Duration::from_secs(10), all_active).await);
     assert_ne!(cluster.controller(), Some(0));
 }
+
+/// The copy asks its only seed for the voters before that has heard of their new addresses.
+#[tokio::test(start_paused = true)]
+async fn a_copy_without_a_raft_log_finds_voters_that_come_back_elsewhere() {
+    let mut cluster = SimCluster::start_and_join(1, 3, 1).await.unwrap();
+    let early = cluster.nodes[3].disk.copy().restart_process();
+    assert!(cluster.wait(LIMIT, all_active).await);
+    let seed = cluster.nodes[0].coordinator.clone().unwrap();
+    let has_three_voters = |_: &SimCluster| seed.raft_status().voters.len() == 3;
+    assert!(cluster.wait(LIMIT, has_three_voters).await);
+    cluster.wait(Duration::from_secs(3), |_| false).await;
+    for n in 0..4 {
+        cluster.kill(n);
+        let address = cluster.new_address();
+        cluster.move_node(n, address);
+    }
+    cluster.nodes[3].disk = early;
+    for n in [0, 3] {
+        cluster.boot(n).await.unwrap();
+    }
+    cluster.wait(Duration::from_secs(3), |_| false).await;
+    for n in [1, 2] {
+        cluster.boot(n).await.unwrap();
+    }
+    assert!(cluster.wait(LIMIT, all_active).await);
+}

@@ -328,6 +328,7 @@ impl Generations {
             let peers = &(&self.witnesses() | &leaders) | &(&self.restore.peers() | &survivors);
             let reports = self.compare_with_all(&peers).await;
             if reports.len() < peers.len() {
+                self.learn_voters_again().await;
                 self.restore
                     .locate_silent(reports.keys().collect(), round)
                     .await;

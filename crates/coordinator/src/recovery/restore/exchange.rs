@@ -241,11 +241,9 @@ impl Restore {
 
     /// Asks one of the `responding` peers where the other members are. A recovery needs each pair of nodes to meet, and
     /// two that have both moved and are no seeds have no other way. The peers take turns, because some know only old addresses.
-    /// A node without a Raft log has no other way either.
     pub(crate) async fn locate_silent(&self, responding: Vec<&NodeName>, round: u32) {
         let is_recovering = self.is_waiting() || self.recovery.awaits_survivors();
-        let needs_help = is_recovering || !self.rafts.metadata().is_initialized();
-        if !needs_help || responding.is_empty() || !round.is_multiple_of(LOCATE_ROUNDS) {
+        if !is_recovering || responding.is_empty() || !round.is_multiple_of(LOCATE_ROUNDS) {
             return;
         }
         let asked = responding[(round / LOCATE_ROUNDS) as usize % responding.len()];

@@ -39,4 +39,13 @@ impl Generations {
         gate.unchecked = voters;
         gate.awaits_voters = false;
     }
+
+    /// Asks again while the log is empty. The first answer may have had old addresses, or former voters.
+    pub(super) async fn learn_voters_again(&self) {
+        if !self.rafts.metadata().is_initialized()
+            && let Some(voters) = self.restore.ask_for_voters().await
+        {
+            lock(&self.progress).reported_voters = voters;
+        }
+    }
 }
