@@ -77,12 +77,13 @@ pub enum CoordinatorError {
         /// The node that reported the removal.
         by: NodeName,
     },
-    /// Another process runs on a copy of this data directory. This process has changed nothing in
-    /// the cluster.
+    /// Another process runs on a copy of this data directory. Either this process is the clone and has
+    /// changed nothing in the cluster, or the other has taken over while this one did not respond.
     #[error(
         "this data directory is a clone: another process runs as {name} on a newer copy of it (reported by {by}). \
          To add a node, give it a new node_id and an empty data directory; to move {name}, stop the other \
-         process first"
+         process first. If this is the original, a copy has taken over while it did not respond: keep this \
+         directory, because it may have records that the copy lacks"
     )]
     Cloned {
         /// This node.

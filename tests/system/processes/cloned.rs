@@ -32,7 +32,7 @@ async fn a_clone_is_refused_and_the_original_keeps_its_registration() {
     for _ in 0..2 {
         refuses(
             &mut clone,
-            &["is a clone", "node-1", "empty data directory"],
+            &["is a clone", "node-1", "empty data directory", "keep this"],
         )
         .await;
     }
