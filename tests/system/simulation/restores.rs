@@ -325,7 +325,8 @@ async fn restored_nodes_on_new_hosts_find_each_other_through_the_seeds() {
 /// The copy knows no voter that could tell it how old it is, and the leader counts on entries that it lacks.
 #[tokio::test(start_paused = true)]
 async fn a_copy_from_before_the_first_raft_entry_is_recognised_and_catches_up() {
-    let (voter, learner) = (2, 3);
+    let voter = 2;
+    let learner = 3;
     for (n, is_marked) in [
         (voter, false),
         (voter, true),

@@ -82,7 +82,8 @@ impl RemoteTier for Empty {
 #[tokio::test(start_paused = true)]
 async fn a_consumer_hears_that_the_topic_is_gone_and_not_that_its_offset_is_out_of_range() {
     let cluster = Cluster::start(Durability::Fsync, 2).await;
-    let (leader, partition) = (cluster.node(1), cluster.partition);
+    let leader = cluster.node(1);
+    let partition = cluster.partition;
     let tier = Arc::new(Empty::default());
     leader.set_remote_tier(tier.clone());
     let _done = cluster.produce(1, batch("x"), Acks::All).await.unwrap();
@@ -107,7 +108,8 @@ async fn a_consumer_hears_that_the_topic_is_gone_and_not_that_its_offset_is_out_
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_keeps_the_uploaded_batches_that_a_producer_may_retry() {
     let cluster = Cluster::start(Durability::Fsync, 2).await;
-    let (leader, partition) = (cluster.node(1), cluster.partition);
+    let leader = cluster.node(1);
+    let partition = cluster.partition;
     let tier = Arc::new(Empty::default());
     tier.limits.lock().unwrap().uploaded = Some(Offset::ZERO);
     leader.set_remote_tier(tier.clone());
@@ -122,8 +124,11 @@ async fn a_full_disk_keeps_the_uploaded_batches_that_a_producer_may_retry() {
     for batch in [batch("a"), idempotent(0), batch("b"), batch("c")] {
         let _done = cluster.produce(1, batch, Acks::All).await.unwrap();
     }
-    let (free, total) = (0, 1_000_000_000);
-    cluster.stores[&broker(1)].set_room(DiskRoom { free, total });
+    let full = DiskRoom {
+        free: 0,
+        total: 1_000_000_000,
+    };
+    cluster.stores[&broker(1)].set_room(full);
     until("the disk is full", || !leader.takes_records()).await;
 
     tier.limits.lock().unwrap().uploaded = Some(at(3));
