@@ -9,6 +9,8 @@ mod isr;
 mod leader;
 pub(crate) mod mirror;
 mod partition;
+#[cfg(feature = "tokio")]
+pub(crate) mod pipelined;
 mod produce;
 mod producers;
 mod purgatory;

@@ -46,6 +46,8 @@ declare_metrics! {
     FETCH_FAILURES: Counter = "rivven_isr_fetch_failures_total", [], "Follower fetches that failed";
     FETCHER_SPLITS: Counter = "rivven_isr_fetcher_splits_total", [],
         "Times that the load from a leader was divided among several fetchers";
+    PIPELINED_FETCHES: Counter = "rivven_isr_pipelined_fetches_total", [],
+        "Follower fetches that did not wait for the one before, under a heavy load over a long link";
     READS_AHEAD: Counter = "rivven_isr_reads_ahead_total", [],
         "Reads of uncached records on a background thread";
     FOLLOWER_READ_BYTES: Counter = "rivven_isr_follower_read_bytes_total", [],

@@ -17,6 +17,15 @@ use super::types::{FetchPosition, FetchReply, Output, ReplicaFetched};
 /// The longest pauses after the first refused fetches in a leader epoch.
 const FIRST_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
 
+impl FetchPosition {
+    /// Whether a response to this position also answers `other`.
+    pub(crate) fn is_at(&self, other: &Self) -> bool {
+        self.leader_epoch == other.leader_epoch
+            && self.fetch_offset == other.fetch_offset
+            && self.last_fetched_epoch == other.last_fetched_epoch
+    }
+}
+
 impl PartitionReplica {
     /// The leader that this replica follows, if it is a follower.
     pub fn follows(&self) -> Option<BrokerId> {
@@ -66,10 +75,7 @@ impl PartitionReplica {
 
     /// Whether a fetch that was sent with the position `asked` still describes this follower.
     pub(super) fn is_current(&self, asked: &FetchPosition, log: &dyn ReplicaLog) -> bool {
-        let key = |p: &FetchPosition| (p.leader_epoch, p.fetch_offset, p.last_fetched_epoch);
-        self.follows().is_some()
-            && !self.is_delayed()
-            && key(asked) == key(&self.fetch_position(log))
+        self.follows().is_some() && !self.is_delayed() && asked.is_at(&self.fetch_position(log))
     }
 
     /// Handles the response to the fetch that was sent with the position `asked`. The response is

@@ -97,6 +97,23 @@ impl Remote {
         true
     }
 
+    /// Goes on comparing the follower with the fetch that `before` remembers, while that fetch's records are in transit.
+    /// Pipelined fetches are less than a round trip apart, so none could confirm the log end of the one before it.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn keep_fetch_in_transit(
+        &mut self,
+        before: &Self,
+        sent_end: Offset,
+        durability: Durability,
+    ) {
+        if let Some((_, end)) = before.last_fetch
+            && end <= sent_end
+            && self.counted_end(durability) < Some(end)
+        {
+            self.last_fetch = before.last_fetch;
+        }
+    }
+
     /// The follower's end offset that counts for the high watermark: its durable end with
     /// `Durability::Fsync`, otherwise its log end. `None` before its first fetch in this leader
     /// epoch.

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
 use super::api::write_order::WriteTurn;
 use super::api::{Fetched, LocalLog, Produced};
-use super::fetch::protocol::FetchEntry;
+use super::fetch::protocol::{FetchEntry, Premise};
 use super::fetch::session::{ReportedPosition, Session};
 use crate::core::transactions::{OpenTransaction, WriteKind};
 use crate::core::{
@@ -126,6 +126,8 @@ pub(super) struct ReplicaRead {
 /// A shard's response to one entry of a follower's fetch.
 #[derive(Debug)]
 pub(super) struct ReplicaResponse {
+    /// The follower's state that `records` continue.
+    pub(super) begins_at: Premise,
     pub(super) entry: FetchEntry,
     /// The result, with its record bytes moved to `records`.
     pub(super) result: Result<ReplicaFetched, ReplicationError>,
@@ -137,6 +139,17 @@ impl ReplicaResponse {
     pub(super) fn record_bytes(&self) -> usize {
         self.records.iter().map(Bytes::len).sum()
     }
+}
+
+/// The position that a leader's response answers.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Asked {
+    /// The one that the follower has last sent in the fetch session.
+    InSession,
+    /// That of a progress report.
+    Reported(FetchPosition),
+    /// The one that the response to a pipelined poll states.
+    Pipelined(Premise),
 }
 
 /// What a write asks for beyond [`super::api::Produce`].
@@ -410,8 +423,8 @@ pub(super) enum Command {
     Fetched {
         /// The leader that responded.
         leader: BrokerId,
-        /// Each partition's response, with the position that was sent if the fetch had no session.
-        replies: Vec<(PartitionId, Option<FetchPosition>, FetchReply)>,
+        /// Each partition's response.
+        replies: Vec<(PartitionId, Asked, FetchReply)>,
     },
     AlterResults(Vec<(AlterPartitionProposal, Option<AlterResult>)>),
     Flushed(Vec<FlushDone>),

@@ -11,6 +11,8 @@
 //! position changed or that were in the last response. A failed poll ends the session. A poll that
 //! the follower *abandons*, after a metadata change or when a partition's backoff ends, does not,
 //! because each poll identifies the last response that arrived.
+//!
+//! Under a heavy load over a long link, the loop has several polls in flight instead (see `pipeline`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +26,7 @@ use rivven_core_types::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::command::{Command, Positions, Wanted, shard_of};
+use super::command::{Asked, Command, Positions, Wanted, shard_of};
 use super::disk::free_space::FreeSpace;
 use super::fetch::pieces;
 use super::fetch::protocol::{self, FetchEntry, FetchHeader, NO_SESSION, Outcome};
@@ -32,10 +34,13 @@ use crate::config::ReplicationConfig;
 use crate::core::{FetchReply, ReplicaFetched};
 use division::Load;
 pub(super) use division::Signals;
+use pipeline::Pipeline;
 use sizing::FetchSize;
 
 mod division;
+mod pipeline;
 pub(super) mod sizing;
+mod window;
 
 /// Added to the long poll's wait to get the deadline of the call.
 const CALL_SLACK: Duration = Duration::from_secs(5);
@@ -127,6 +132,8 @@ struct SessionState {
     last_bytes: usize,
     /// The time of the fastest fetch.
     round_trip: Option<Duration>,
+    /// Whether several polls may be in flight.
+    is_pipelined: bool,
 }
 
 impl SessionState {
@@ -167,6 +174,7 @@ impl FetchLoop {
         let mut failures = 0u64;
         let mut session = SessionState::default();
         let mut size = FetchSize::new(&self.config);
+        let mut pipeline = Pipeline::default();
         let mut load = Load::new(size.total);
         loop {
             let active = self.signals.active();
@@ -176,6 +184,9 @@ impl FetchLoop {
                 session = SessionState::default();
                 session.shards.extend(shards);
             }
+            if !session.is_pipelined {
+                pipeline.abandon();
+            }
             if session.shards.is_empty() {
                 self.wait_for_change(None).await;
                 continue;
@@ -184,14 +195,18 @@ impl FetchLoop {
                 self.signals.failures.store(failures, Ordering::Relaxed);
             }
             let began = self.clock.now();
-            let end = self.round(&mut session, size).await;
+            let end = if session.is_pipelined {
+                self.pipelined_round(&mut session, &mut pipeline).await
+            } else {
+                let end = self.round(&mut session, size).await;
+                let took = self.clock.now().since(began);
+                let round_trip = session.round_trip.unwrap_or_default();
+                size.adapt(&self.config, session.received, took, round_trip);
+                session.is_pipelined =
+                    pipeline.begin(&self.config, session.received, took, round_trip);
+                end
+            };
             let now = self.clock.now();
-            size.adapt(
-                &self.config,
-                session.received,
-                now.since(began),
-                session.round_trip.unwrap_or_default(),
-            );
             session.last_bytes = session.received;
             session.is_streaming =
                 session.received < SMALL_RESPONSE_BYTES && now.since(began) < STREAM_GAP;
@@ -447,6 +462,7 @@ impl FetchLoop {
         };
         let header = FetchHeader {
             fetcher: self.number,
+            is_pipelined: session.is_some_and(|(state, _)| state.is_pipelined),
             node_epoch,
             session_id,
             sequence,
@@ -488,10 +504,10 @@ impl FetchLoop {
         let mut by_shard: Vec<Vec<_>> = self.shards.iter().map(|_| Vec::new()).collect();
         for (entry, bytes) in responses {
             let partition = entry.partition;
-            let position = match &sent {
-                None => None,
+            let asked = match &sent {
+                None => entry.premise.map_or(Asked::InSession, Asked::Pipelined),
                 Some(sent) => match sent.get(&partition) {
-                    Some(position) => Some(*position),
+                    Some(position) => Asked::Reported(*position),
                     None => {
                         let text = "the response has a partition that was not requested";
                         return RoundEnd::Failed(text.to_owned());
@@ -518,7 +534,7 @@ impl FetchLoop {
             };
             let shard = shard_of(partition, self.shards.len());
             if let Some(replies) = by_shard.get_mut(shard) {
-                replies.push((partition, position, reply));
+                replies.push((partition, asked, reply));
             }
         }
         for (index, (shard, replies)) in self.shards.iter().zip(by_shard).enumerate() {

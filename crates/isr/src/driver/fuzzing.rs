@@ -9,8 +9,8 @@ use rivven_core_types::{
 
 use super::fetch::pieces::Piece;
 use super::fetch::protocol::{
-    FetchEntry, FetchHeader, Outcome, ResponseEntry, decode_fetch, decode_response, encode_fetch,
-    encode_response,
+    FetchEntry, FetchHeader, Outcome, Premise, ResponseEntry, decode_fetch, decode_response,
+    encode_fetch, encode_response,
 };
 use super::manager::network;
 use super::manager::state_report::{StateReport, StateResponse};
@@ -105,6 +105,7 @@ fn fetch_samples() -> Vec<(u8, Vec<u8>)> {
     let end = Offset::new(900).unwrap_or_default();
     let header = FetchHeader {
         fetcher: 0,
+        is_pipelined: false,
         node_epoch: NodeEpoch::default(),
         session_id: 5,
         sequence: 2,
@@ -139,8 +140,22 @@ fn fetch_samples() -> Vec<(u8, Vec<u8>)> {
         },
         Outcome::Refused(6),
     ];
-    let entries = outcomes.map(|outcome| ResponseEntry { partition, outcome });
+    let entries = outcomes.map(|outcome| ResponseEntry {
+        partition,
+        outcome,
+        premise: None,
+    });
     let response = encode_response(&entries, &[Bytes::from_static(b"records")]);
+    let premise = Some(Premise {
+        position: entry.position,
+        horizon: end,
+    });
+    let entries = entries.map(|entry| ResponseEntry { premise, ..entry });
+    let with_premises = encode_response(&entries, &[Bytes::from_static(b"records")]);
+    let pipelined = FetchHeader {
+        is_pipelined: true,
+        ..header
+    };
     let fetch = encode_fetch(&header, &[entry, entry]);
     let copying = encode_fetch(
         &header,
@@ -154,6 +169,8 @@ fn fetch_samples() -> Vec<(u8, Vec<u8>)> {
         fetch.ok(),
         copying.ok(),
         piece.ok(),
+        encode_fetch(&pipelined, &[entry]).ok(),
+        with_premises.ok().map(|r| (r.meta, r.body)),
         response.ok().map(|r| (r.meta, r.body)),
     ];
     let join = |(meta, body): (Bytes, Bytes)| {

@@ -14,6 +14,7 @@ mod large_batches;
 mod long_polls;
 mod over_tcp;
 mod pacing;
+mod pipelining;
 mod read_ahead;
 mod removal;
 mod sessions;

@@ -127,3 +127,33 @@ fn a_refused_joiner_is_asked_again_once_after_the_pause() {
         assert_eq!(a.asked_for(&Output::Restate), is_due);
     }
 }
+
+#[test]
+#[cfg(feature = "tokio")]
+fn a_follower_stays_in_sync_while_it_confirms_the_records_in_transit() {
+    let [mut a, mut b, mut c] = trio(Replicated, 0);
+    sync(&mut a, &mut b);
+    sync(&mut a, &mut c);
+    for written in 0..30 {
+        let _id = a.produce(&plain("x"), Acks::All);
+        // Broker 2 confirms each record three fetches later, and broker 3 never.
+        for (follower, confirmed) in [(&mut b, (written - 2).max(0)), (&mut c, 0)] {
+            let mut fetch = follower.fetch();
+            fetch.position.fetch_offset = at(confirmed);
+            fetch.position.last_fetched_epoch = Some(fetch.position.leader_epoch);
+            let ahead = crate::core::pipelined::FetchAhead {
+                fetch: &fetch,
+                horizon: at(0),
+                sent_end: at(written),
+            };
+            a.core
+                .serve_ahead(a.now, &ahead, &a.view, &a.log, &mut a.out)
+                .unwrap();
+        }
+        a.advance(LAG / 10);
+    }
+    assert_eq!(a.high_watermark(), at(0));
+    let proposal = a.proposals().pop().expect("node 3 lags");
+    let kept: Vec<_> = proposal.new_isr.iter().map(|m| m.broker).collect();
+    assert_eq!(kept, [broker(1), broker(2)]);
+}

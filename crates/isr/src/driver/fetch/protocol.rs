@@ -18,6 +18,10 @@ const VERSION: u8 = 2;
 const WITH_HORIZONS: u8 = 3;
 /// The version of a fetch's `meta` part that ends with the number of a further fetcher.
 const WITH_FETCHER: u8 = 5;
+/// The version of a pipelined poll's `meta` part, and of the table in its response.
+const PIPELINED: u8 = 6;
+/// Maximum pipelined polls of one session that have no confirmed response.
+pub(crate) const MAX_PIPELINED: usize = 8;
 /// Maximum fetchers, and thus fetch sessions, of one follower at one leader.
 pub(crate) const MAX_FETCHERS: u8 = 8;
 /// The session id of a fetch without a session, which only reports progress.
@@ -29,6 +33,9 @@ pub(crate) struct FetchHeader {
     /// Which of the follower's fetchers asks.
     #[serde(skip)]
     pub(crate) fetcher: u8,
+    /// Whether earlier polls may still be in flight. `max_bytes` then includes their responses.
+    #[serde(skip)]
+    pub(crate) is_pipelined: bool,
     /// The follower's node epoch.
     pub(crate) node_epoch: NodeEpoch,
     /// The fetch session's id (KIP-227). The follower chooses it, increasing within a node epoch.
@@ -36,7 +43,7 @@ pub(crate) struct FetchHeader {
     /// The fetch's sequence number in its session; 0 opens the session. A partition that a fetch
     /// omits keeps its last reported position.
     pub(crate) sequence: u64,
-    /// The sequence number of the last fetch whose response arrived. Later responses were lost.
+    /// The sequence number of the last fetch whose response arrived. Later responses were lost, unless the poll is pipelined.
     pub(crate) last_received: u64,
     /// Increases with every fetch in this node epoch, across sessions, unlike Kafka's session
     /// epoch. The leader ignores a partition's position if it has one with a higher number.
@@ -66,6 +73,18 @@ pub(crate) struct FetchEntry {
 pub(crate) struct ResponseEntry {
     pub(crate) partition: PartitionId,
     pub(crate) outcome: Outcome,
+    /// Set in the response to a pipelined poll.
+    #[serde(skip)]
+    pub(crate) premise: Option<Premise>,
+}
+
+/// The state in which the leader expects a follower's log when a response arrives. In any other state, the follower
+/// ignores the response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Premise {
+    pub(crate) position: FetchPosition,
+    /// See [`FetchEntry::horizon`].
+    pub(crate) horizon: Offset,
 }
 
 /// The leader's response for one partition.
@@ -103,6 +122,9 @@ pub(crate) fn encode_fetch(
         wire::encode(WITH_HORIZONS, &entries, MAX_BULK_FRAME_BYTES)?
     };
     let meta = match header.fetcher {
+        fetcher if header.is_pipelined => {
+            wire::encode(PIPELINED, &(header, fetcher), MAX_RPC_META_BYTES)?
+        }
         0 => wire::encode(VERSION, header, MAX_RPC_META_BYTES)?,
         fetcher => wire::encode(WITH_FETCHER, &(header, fetcher), MAX_RPC_META_BYTES)?,
     };
@@ -115,15 +137,20 @@ pub(crate) fn decode_fetch(
     body: &[u8],
 ) -> Result<(FetchHeader, Vec<FetchEntry>), RpcError> {
     let malformed = |e: WireError| RpcError::Malformed(e.to_string());
-    let header = if meta.first() == Some(&WITH_FETCHER) {
+    let header = if let Some(&version @ (WITH_FETCHER | PIPELINED)) = meta.first() {
+        let is_pipelined = version == PIPELINED;
         let (header, fetcher): (FetchHeader, u8) =
-            wire::decode(WITH_FETCHER, meta, MAX_RPC_META_BYTES).map_err(malformed)?;
-        if !(1..MAX_FETCHERS).contains(&fetcher) {
+            wire::decode(version, meta, MAX_RPC_META_BYTES).map_err(malformed)?;
+        if fetcher >= MAX_FETCHERS || fetcher == 0 && !is_pipelined {
             return Err(RpcError::Malformed(format!(
                 "there is no further fetcher {fetcher}"
             )));
         }
-        FetchHeader { fetcher, ..header }
+        FetchHeader {
+            fetcher,
+            is_pipelined,
+            ..header
+        }
     } else {
         wire::decode(VERSION, meta, MAX_RPC_META_BYTES).map_err(malformed)?
     };
@@ -148,13 +175,31 @@ pub(crate) fn decode_fetch(
     Ok((header, entries))
 }
 
+fn encode_table(entries: &[ResponseEntry]) -> Result<Bytes, WireError> {
+    if entries.iter().all(|entry| entry.premise.is_none()) {
+        return wire::encode(VERSION, &entries, MAX_BULK_FRAME_BYTES);
+    }
+    let pairs: Vec<_> = entries.iter().map(|entry| (entry, entry.premise)).collect();
+    wire::encode(PIPELINED, &pairs, MAX_BULK_FRAME_BYTES)
+}
+
+fn decode_table(table: &[u8]) -> Result<Vec<ResponseEntry>, WireError> {
+    if table.first() != Some(&PIPELINED) {
+        return wire::decode(VERSION, table, MAX_BULK_FRAME_BYTES);
+    }
+    let pairs: Vec<(ResponseEntry, Option<Premise>)> =
+        wire::decode(PIPELINED, table, MAX_BULK_FRAME_BYTES)?;
+    let join = |(entry, premise)| ResponseEntry { premise, ..entry };
+    Ok(pairs.into_iter().map(join).collect())
+}
+
 /// Encodes a response. `records` holds the bytes of the data entries, in their order.
 pub(crate) fn encode_response(
     entries: &[ResponseEntry],
     records: &[Bytes],
 ) -> Result<RpcResponse, RpcError> {
     let malformed = |e: WireError| RpcError::Malformed(e.to_string());
-    let table = wire::encode(VERSION, &entries, MAX_BULK_FRAME_BYTES).map_err(malformed)?;
+    let table = encode_table(entries).map_err(malformed)?;
     let header = ResponseHeader {
         table_bytes: u32::try_from(table.len()).unwrap_or(u32::MAX),
     };
@@ -182,8 +227,7 @@ pub(crate) fn decode_response(
         wire::decode(VERSION, &response.meta, MAX_RPC_META_BYTES).map_err(malformed)?;
     let table_bytes = usize::try_from(header.table_bytes).unwrap_or(usize::MAX);
     let table = response.body.get(..table_bytes).ok_or_else(short)?;
-    let entries: Vec<ResponseEntry> =
-        wire::decode(VERSION, table, MAX_BULK_FRAME_BYTES).map_err(malformed)?;
+    let entries = decode_table(table).map_err(malformed)?;
     let mut rest = response.body.slice(table_bytes..);
     let mut responses = Vec::with_capacity(entries.len());
     for entry in entries {
@@ -213,6 +257,7 @@ mod tests {
 
     fn data(bytes: u32) -> ResponseEntry {
         ResponseEntry {
+            premise: None,
             partition: PartitionId::new(rivven_core_types::TopicId::from_bytes([1; 16]), 0),
             outcome: Outcome::Data {
                 high_watermark: Offset::ZERO,

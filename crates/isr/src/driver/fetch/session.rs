@@ -9,20 +9,27 @@
 //! A partition that was in a response is not read again until the follower includes it. Each fetch
 //! identifies the last response that arrived, and the partitions of a lost response become ready
 //! again.
+//!
+//! *Pipelined* polls are served in the order of their sequence numbers, and none is lost. A partition is then read on
+//! until the follower confirms one of its responses without including it; see `in_transit`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use rivven_core_types::{
-    BrokerId, MonoTime, NodeEpoch, Offset, PartitionId, PartitionMap, RpcResponse, Unpoisoned,
+    BrokerId, MonoTime, NodeEpoch, Offset, PartitionId, RpcResponse, Unpoisoned,
 };
 use rustc_hash::FxHashSet;
 use tokio::sync::Notify;
 
 use super::pieces::{Oversized, Piece};
-use super::protocol::{FetchEntry, FetchHeader};
+use super::protocol::{FetchEntry, FetchHeader, Premise};
 use crate::core::FetchPosition;
+pub(crate) use table::Table;
+
+mod in_transit;
+mod table;
 
 /// Maximum partitions in one session.
 pub(crate) const MAX_SESSION_PARTITIONS: usize = 200_000;
@@ -34,6 +41,21 @@ const IDLE_CAPACITY: usize = 64;
 pub(crate) struct ReportedPosition {
     pub(crate) entry: FetchEntry,
     pub(crate) session_epoch: u64,
+    /// The follower's position after the responses in transit, if there are any.
+    pub(crate) ahead: Option<FetchPosition>,
+}
+
+impl ReportedPosition {
+    /// Where the records of the next response begin.
+    pub(crate) fn next(&self) -> Premise {
+        let position = self.ahead.unwrap_or(self.entry.position);
+        let horizon = if position.fetch_offset < self.entry.horizon {
+            self.entry.horizon
+        } else {
+            Offset::ZERO
+        };
+        Premise { position, horizon }
+    }
 }
 
 /// A follower's session with this leader. Each of its fetchers has at most one, and a new session
@@ -50,6 +72,8 @@ pub(crate) struct Session {
     ready: Mutex<Ready>,
     /// Woken when a partition becomes ready, or a newer fetch arrives.
     pub(crate) wake: Notify,
+    /// Woken when a pipelined poll has got its response.
+    responded: Notify,
     /// Locked by the fetch that is being served.
     pub(crate) table: tokio::sync::Mutex<Table>,
     pub(crate) oversized: Oversized,
@@ -80,58 +104,6 @@ impl Ready {
     }
 }
 
-/// The position that the follower last reported for each partition of a fetch session.
-#[derive(Debug, Default)]
-pub(crate) struct Table {
-    slots: PartitionMap<Slot>,
-    /// The sequence number of the last fetch that got a response. `unconfirmed` lists the
-    /// partitions in that response.
-    last_responded: u64,
-    unconfirmed: Vec<PartitionId>,
-    /// The partitions being read. If the fetch is cancelled, they become ready again.
-    reading: Vec<PartitionId>,
-    /// When the partitions of which only the high watermark changed are next added to a response.
-    next_deferred: MonoTime,
-}
-
-/// A [`ReportedPosition`] without its partition, which is the slot's key.
-#[derive(Debug)]
-struct Slot {
-    position: FetchPosition,
-    high_watermark: Offset,
-    horizon: Offset,
-    session_epoch: u64,
-    state: SlotState,
-    /// Whether a response has carried records, and with them a high watermark, since [`Table::deferred_and_quiet`] last met it.
-    is_busy: bool,
-}
-
-impl Slot {
-    const fn reported(&self, partition: PartitionId) -> ReportedPosition {
-        let entry = FetchEntry {
-            partition,
-            position: self.position,
-            high_watermark: self.high_watermark,
-            horizon: self.horizon,
-        };
-        ReportedPosition {
-            entry,
-            session_epoch: self.session_epoch,
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SlotState {
-    /// The leader reads the partition once it enters the ready queue.
-    Waiting,
-    /// Included in a response; the follower will send its position again.
-    Sent,
-    /// The leader returned an error for the partition. It leaves the session once the follower has
-    /// received that response.
-    Refused,
-}
-
 /// Why a fetch in a session is rejected. Nothing changed, and the follower opens a new session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SessionError {
@@ -141,6 +113,8 @@ pub(crate) enum SessionError {
     Superseded,
     #[error("the fetch session would have more than {MAX_SESSION_PARTITIONS} partitions")]
     TooLarge,
+    #[error("the pipelined fetch is not the next of its session")]
+    OutOfTurn,
 }
 
 /// The sessions of all followers.
@@ -184,6 +158,7 @@ impl Sessions {
             polled_at_nanos: AtomicU64::new(0),
             ready: Mutex::default(),
             wake: Notify::new(),
+            responded: Notify::new(),
             table: tokio::sync::Mutex::default(),
             oversized: Oversized::default(),
         });
@@ -222,6 +197,23 @@ impl Session {
         self.note_poll(now);
         self.wake.notify_one();
         Ok(())
+    }
+
+    /// Records a pipelined poll's arrival, and waits until the poll before it has got its response.
+    pub(crate) async fn await_turn(
+        &self,
+        sequence: u64,
+        now: MonoTime,
+    ) -> Result<(), SessionError> {
+        // A later poll may have arrived first. Either ends the wait of the polls before it.
+        let _overtaken = self.arrive(sequence, now);
+        loop {
+            let responded = self.responded.notified();
+            if self.table.lock().await.take_turn(sequence)? {
+                return Ok(());
+            }
+            responded.await;
+        }
     }
 
     /// Whether a newer fetch has arrived.
@@ -336,152 +328,6 @@ impl Session {
         taken.sort_unstable();
         ready.deferred.extend(taken.drain(limit.min(taken.len())..));
         taken
-    }
-}
-
-impl Table {
-    /// Records the positions in a fetch. Returns its partitions in request order.
-    pub(crate) fn take(
-        &mut self,
-        session: &Session,
-        header: &FetchHeader,
-        entries: Vec<FetchEntry>,
-    ) -> Result<Vec<PartitionId>, SessionError> {
-        for partition in std::mem::take(&mut self.reading) {
-            let _ready = session.queue(partition);
-        }
-        let is_received = header.last_received >= self.last_responded;
-        for partition in std::mem::take(&mut self.unconfirmed) {
-            let Some(slot) = self.slots.get_mut(&partition) else {
-                continue;
-            };
-            if !is_received {
-                slot.state = SlotState::Waiting;
-                let _ready = session.queue(partition);
-            } else if slot.state == SlotState::Refused {
-                let _gone = self.slots.remove(&partition);
-            }
-        }
-        if self.slots.len() + entries.len() > MAX_SESSION_PARTITIONS {
-            let new = entries
-                .iter()
-                .filter(|entry| !self.slots.contains_key(&entry.partition));
-            if self.slots.len() + new.count() > MAX_SESSION_PARTITIONS {
-                return Err(SessionError::TooLarge);
-            }
-        }
-        let mut named = Vec::with_capacity(entries.len());
-        for entry in entries {
-            let known = self.slots.get(&entry.partition);
-            let slot = Slot {
-                is_busy: known.is_some_and(|slot| slot.is_busy),
-                position: entry.position,
-                high_watermark: entry.high_watermark,
-                horizon: entry.horizon,
-                session_epoch: header.session_epoch,
-                state: SlotState::Waiting,
-            };
-            named.push(entry.partition);
-            let _before = self.slots.insert(entry.partition, slot);
-        }
-        Ok(named)
-    }
-
-    /// The positions of the partitions to read now: first up to `limit` from the ready queue, then
-    /// those that the current fetch lists (`named`). It skips a partition that was in a response
-    /// and that the follower has not listed since.
-    pub(crate) fn take_due(
-        &mut self,
-        session: &Session,
-        named: &mut Vec<PartitionId>,
-        limit: usize,
-    ) -> Vec<ReportedPosition> {
-        let mut order = session.take_ready(limit);
-        if !named.is_empty() {
-            let first: FxHashSet<PartitionId> = order.iter().copied().collect();
-            named.retain(|partition| !first.contains(partition));
-            order.append(named);
-        }
-        self.waiting(order)
-    }
-
-    /// The positions of up to `limit` partitions that were left for a later response, usually
-    /// because only their high watermark changed.
-    pub(crate) fn deferred(&mut self, session: &Session, limit: usize) -> Vec<ReportedPosition> {
-        self.waiting(session.take_deferred(limit))
-    }
-
-    /// Like [`Self::deferred`], but a partition that had records since the last call waits for the next one. Its next
-    /// records will probably carry the high watermark before that.
-    pub(crate) fn deferred_and_quiet(
-        &mut self,
-        session: &Session,
-        limit: usize,
-    ) -> Vec<ReportedPosition> {
-        let mut quiet = session.take_deferred(usize::MAX);
-        let mut room = limit;
-        quiet.retain(|partition| {
-            let slot = self.slots.get_mut(partition);
-            let is_busy = slot.is_some_and(|slot| std::mem::take(&mut slot.is_busy));
-            if is_busy || room == 0 {
-                session.defer(*partition);
-                return false;
-            }
-            room -= 1;
-            true
-        });
-        self.waiting(quiet)
-    }
-
-    fn waiting(&mut self, partitions: Vec<PartitionId>) -> Vec<ReportedPosition> {
-        let slots = partitions
-            .iter()
-            .filter_map(|p| Some((*p, self.slots.get(p)?)));
-        let waiting = slots.filter(|(_, slot)| slot.state == SlotState::Waiting);
-        let positions = waiting.map(|(p, slot)| slot.reported(p)).collect();
-        self.reading.extend(partitions);
-        positions
-    }
-
-    /// Whether it is time to add the partitions of which only the high watermark changed to a
-    /// response.
-    pub(crate) fn is_deferred_due(&self, now: MonoTime) -> bool {
-        now >= self.next_deferred
-    }
-
-    /// Sets when the partitions of which only the high watermark changed are next added to a
-    /// response.
-    pub(crate) const fn deferred_sent(&mut self, next: MonoTime) {
-        self.next_deferred = next;
-    }
-
-    /// Records that the partitions returned by `take_due` and `deferred` have been read.
-    pub(crate) fn has_read(&mut self) {
-        self.reading = Vec::new();
-    }
-
-    /// Records that a partition is in the upcoming response.
-    pub(crate) fn mark_sent(&mut self, partition: PartitionId, refused: bool) {
-        if let Some(slot) = self.slots.get_mut(&partition) {
-            slot.state = if refused {
-                SlotState::Refused
-            } else {
-                SlotState::Sent
-            };
-            self.unconfirmed.push(partition);
-        }
-    }
-
-    /// Records that the upcoming response has records of a partition.
-    pub(crate) fn mark_busy(&mut self, partition: PartitionId) {
-        if let Some(slot) = self.slots.get_mut(&partition) {
-            slot.is_busy = true;
-        }
-    }
-
-    /// Records that the response to a fetch is complete.
-    pub(crate) const fn finish(&mut self, sequence: u64) {
-        self.last_responded = sequence;
     }
 }
 

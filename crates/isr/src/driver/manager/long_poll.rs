@@ -16,13 +16,15 @@ use crate::core::ReplicaFetched;
 use crate::driver::command::{Command, ReplicaRead, ReplicaResponse, shard_of};
 use crate::driver::fetch::pieces::Piece;
 use crate::driver::fetch::protocol::{
-    self, FetchEntry, FetchHeader, NO_SESSION, Outcome, ResponseEntry,
+    self, FetchEntry, FetchHeader, NO_SESSION, Outcome, Premise, ResponseEntry,
 };
-use crate::driver::fetch::session::{ReportedPosition, Session, SessionError};
+use crate::driver::fetch::session::{ReportedPosition, Session, SessionError, Table};
 use crate::error::ReplicationError;
 
 /// The maximum time that any fetch is held.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(60);
+/// How long a pipelined poll waits for the one before it, which may have been lost.
+const MAX_TURN_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) fn handle_rpc(inner: &Arc<Inner>, peer: &PeerIdentity, request: RpcRequest) -> Reply {
     if request.kind != RpcKind::REPLICA_FETCH {
@@ -71,7 +73,13 @@ async fn replica_fetch(
     let refused = |error: SessionError| RpcError::Refused(error.to_string());
     let session = inner.sessions.of(broker, &header).map_err(refused)?;
     let sequence = header.sequence;
-    let arrived = session.arrive(sequence, inner.ports.clock.now());
+    let now = inner.ports.clock.now();
+    let arrived = if header.is_pipelined {
+        let turn = tokio::time::timeout(MAX_TURN_WAIT, session.await_turn(sequence, now));
+        turn.await.unwrap_or(Err(SessionError::OutOfTurn))
+    } else {
+        session.arrive(sequence, now)
+    };
     arrived.map_err(refused)?;
     session.set_paused(header.max_bytes == 0);
     let wait = Duration::from_millis(u64::from(header.max_wait_ms)).min(MAX_WAIT);
@@ -83,7 +91,8 @@ async fn replica_fetch(
     let mut unread = 0;
     loop {
         let mut table = session.table.lock().await;
-        if session.is_superseded(sequence) {
+        let has_successor = session.is_superseded(sequence);
+        if has_successor && !header.is_pipelined {
             // The wake-up was meant for the newer fetch, so pass it on.
             session.wake.notify_one();
             return Err(refused(SessionError::Superseded));
@@ -97,9 +106,13 @@ async fn replica_fetch(
         }
         let positions = table.take_due(&session, &mut named, limit);
         unread = unread.saturating_sub(limit);
-        let max_bytes = bytes_limit(header.max_bytes, inner.config.fetch_max_bytes);
+        let mut max_bytes = bytes_limit(header.max_bytes, inner.config.fetch_max_bytes);
+        if header.is_pipelined {
+            max_bytes = table.room(max_bytes);
+        }
         let responses = read_replicas(&inner, &session, &header, positions, max_bytes).await?;
-        let (mut response, deferred) = select_entries(responses, &HighWatermarks::Defer(&session));
+        let (mut response, deferred) =
+            select_entries(&header, responses, &HighWatermarks::Defer(&session));
         for partition in deferred {
             session.defer(partition);
         }
@@ -113,20 +126,11 @@ async fn replica_fetch(
                 table.deferred_and_quiet(&session, limit)
             };
             let responses = read_replicas(&inner, &session, &header, positions, 0).await?;
-            response.extend(select_entries(responses, &HighWatermarks::Include).0);
+            response.extend(select_entries(&header, responses, &HighWatermarks::Include).0);
         }
         table.has_read();
-        if is_expired || !response.table.is_empty() {
-            for entry in &response.table {
-                let refused = matches!(entry.outcome, Outcome::Refused(_));
-                table.mark_sent(entry.partition, refused);
-                if matches!(entry.outcome, Outcome::Data { bytes: 1.., .. }) {
-                    table.mark_busy(entry.partition);
-                }
-            }
-            table.finish(sequence);
-            let response = protocol::encode_response(&response.table, &response.records)?;
-            return session.oversized.offer(header.session_epoch, response);
+        if is_expired || has_successor || !response.table.is_empty() {
+            return respond(&session, &mut table, &header, &response);
         }
         drop(table);
         if unread > 0 {
@@ -137,6 +141,36 @@ async fn replica_fetch(
         // Whether woken or timed out, the next iteration reads and responds as needed.
         let _elapsed = tokio::time::timeout_at(deadline, session.wake.notified()).await;
     }
+}
+
+/// Encodes the response to a poll, and records it in the session.
+fn respond(
+    session: &Session,
+    table: &mut Table,
+    header: &FetchHeader,
+    response: &PendingResponse,
+) -> Result<RpcResponse, RpcError> {
+    let encoded = protocol::encode_response(&response.table, &response.records)?;
+    for entry in &response.table {
+        if matches!(entry.outcome, Outcome::Data { bytes: 1.., .. }) {
+            table.mark_busy(entry.partition);
+        }
+    }
+    if header.is_pipelined {
+        let entries = protocol::decode_response(&encoded)?;
+        table.finish_pipelined(session, header.sequence, &entries);
+        if response.records.is_empty() {
+            // The follower may still need the pieces of an earlier response, which then fills the window.
+            return Ok(encoded);
+        }
+    } else {
+        for entry in &response.table {
+            let refused = matches!(entry.outcome, Outcome::Refused(_));
+            table.mark_sent(entry.partition, refused);
+        }
+        table.finish(header.sequence);
+    }
+    session.oversized.offer(header.session_epoch, encoded)
 }
 
 /// Handles a fetch without a session, which requests no records and only reports the follower's
@@ -151,11 +185,12 @@ async fn report(
     let reported = |entry| ReportedPosition {
         entry,
         session_epoch,
+        ahead: None,
     };
     let positions = entries.into_iter().map(reported).collect();
     let who = (broker, header.node_epoch);
     let responses = read_by_shard(inner, who, None, positions, [0, 0]).await?;
-    let (response, _) = select_entries(responses, &HighWatermarks::Include);
+    let (response, _) = select_entries(header, responses, &HighWatermarks::Include);
     protocol::encode_response(&response.table, &response.records)
 }
 
@@ -251,6 +286,7 @@ enum HighWatermarks<'a> {
 /// Selects the entries to send: those with records, a new log start or an error. Also returns the
 /// deferred partitions, of which only the high watermark changed.
 fn select_entries(
+    header: &FetchHeader,
     responses: Vec<ReplicaResponse>,
     high_watermarks: &HighWatermarks<'_>,
 ) -> (PendingResponse, Vec<PartitionId>) {
@@ -297,7 +333,22 @@ fn select_entries(
             }) => Outcome::OutOfRange { log_start, log_end },
             Err(error) => Outcome::Refused(error.kafka_code()),
         };
-        pending.table.push(ResponseEntry { partition, outcome });
+        let premise = match outcome {
+            _ if !header.is_pipelined => None,
+            Outcome::Data { .. } => Some(response.begins_at),
+            // The leader has judged only the reported position.
+            Outcome::Diverging { .. } | Outcome::OutOfRange { .. } | Outcome::Refused(_) => {
+                Some(Premise {
+                    position: entry.position,
+                    horizon: entry.horizon,
+                })
+            }
+        };
+        pending.table.push(ResponseEntry {
+            partition,
+            outcome,
+            premise,
+        });
     }
     (pending, deferred)
 }

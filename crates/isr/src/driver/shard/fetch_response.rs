@@ -5,10 +5,10 @@ use rivven_core_types::{BatchHeader, BrokerId, Offset, PartitionId};
 
 use super::committed_tail::{self, Verdict};
 use super::replicas::Replicas;
-use crate::core::compaction::COPY_AGAIN;
+use crate::core::compaction::{COPY_AGAIN, copy_horizon};
 use crate::core::{FetchPosition, FetchReply, ReplicaFetched};
 use crate::driver::api::events::{ReplicaEvent, TruncationReason};
-use crate::driver::command::Command;
+use crate::driver::command::{Asked, Command};
 use crate::driver::fetcher::signal;
 
 /// Creates, in one step, all logs that get their first records in this round. The responses are
@@ -36,31 +36,26 @@ pub(super) fn prepare_new_logs(replicas: &Replicas, round: &[Command]) {
 pub(super) fn apply(
     replicas: &mut Replicas,
     leader: BrokerId,
-    replies: Vec<(PartitionId, Option<FetchPosition>, FetchReply)>,
+    replies: Vec<(PartitionId, Asked, FetchReply)>,
 ) {
-    for (partition, reported, mut reply) in replies {
-        // A response in a fetch session is matched to the position that was last sent to the
-        // current leader. A late response from a deposed leader must not be matched to that
-        // position (KIP-320).
-        let replica = replicas.logs_mut().get_mut(partition);
-        let replica = replica.filter(|replica| replica.core.follows() == Some(leader));
-        let sent = replica.and_then(|r| reported.or_else(|| r.sent.take_in_session()));
-        let Some(sent) = sent else {
+    for (partition, asked, mut reply) in replies {
+        let Some(sent) = answered_position(replicas, leader, partition, asked) else {
             continue;
         };
+        let is_in_session = !matches!(asked, Asked::Reported(_));
         // A response that is still in transit in the session has the leader's earlier tombstone
         // horizon, and must not be appended under the new one. The session repeats this request.
-        if reported.is_some() && asks_to_copy_again(&reply) {
+        if !is_in_session && asks_to_copy_again(&reply) {
             continue;
         }
-        defer_trim(replicas, partition, &sent, reported.is_none(), &mut reply);
+        defer_trim(replicas, partition, &sent, is_in_session, &mut reply);
         let Verdict::Handle { is_kept } = committed_tail::check(replicas, partition, &sent, &reply)
         else {
             continue;
         };
         charge_quota(replicas, partition, &reply);
         // An empty response in a session may be a request for the follower's position.
-        let may_request_position = reported.is_none()
+        let may_request_position = is_in_session
             && matches!(&reply, FetchReply::Fetched(ReplicaFetched::Data { bytes, .. }) if bytes.is_empty());
         let before = BeforeTruncation::capture(replicas, partition, &reply);
         let is_compacted =
@@ -85,6 +80,32 @@ pub(super) fn apply(
             report_if_throttled(replicas, leader, partition);
         }
     }
+}
+
+/// The position that a response answers, or `None` if the response is to be ignored.
+fn answered_position(
+    replicas: &mut Replicas,
+    leader: BrokerId,
+    partition: PartitionId,
+    asked: Asked,
+) -> Option<FetchPosition> {
+    let replica = replicas.logs_mut().get_mut(partition)?;
+    // A late response from a deposed leader must not be matched to the position that the current one has got (KIP-320).
+    if replica.core.follows() != Some(leader) {
+        return None;
+    }
+    let premise = match asked {
+        Asked::InSession => return replica.sent.take_in_session(),
+        Asked::Reported(position) => return Some(position),
+        Asked::Pipelined(premise) => premise,
+    };
+    replica.sent.take_in_session();
+    if premise.horizon == copy_horizon(&*replica.log) {
+        return Some(premise.position);
+    }
+    // Driving the replica makes it send its position again.
+    let _open = replicas.drive(partition, |_core, _log, _view, _now, _out| {});
+    None
 }
 
 /// Takes a new log start out of the response, if the log can adopt it in the background.

@@ -184,6 +184,7 @@ async fn poll(
 ) -> Vec<PartitionId> {
     let header = FetchHeader {
         fetcher: 0,
+        is_pipelined: false,
         node_epoch: epoch_of(broker(2)),
         session_id: 1,
         sequence,

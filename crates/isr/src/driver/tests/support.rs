@@ -61,6 +61,13 @@ pub(super) struct World {
     /// The fetches of further fetchers, and whether leaders refuse them as older ones do.
     pub(super) further_fetches: u64,
     pub(super) knows_one_fetcher: bool,
+    /// The pipelined polls, and whether leaders refuse them as older ones do.
+    pub(super) pipelined_fetches: u64,
+    pub(super) knows_no_pipelining: bool,
+    /// For each follower whose responses queue on its link, when that link is free again.
+    pub(super) busy_until: BTreeMap<BrokerId, tokio::time::Instant>,
+    /// How many further responses with many records arrive with a damaged batch.
+    pub(super) damage_responses: u32,
     /// How long a request is on its way.
     pub(super) request_delay: Option<Duration>,
     /// Whether a corrupt log cannot be moved aside.
@@ -99,7 +106,9 @@ impl PeerRpc for Side {
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
         let mut world = self.net.0.lock().unwrap();
         world.further_fetches += u64::from(connection > 0);
-        if world.knows_one_fetcher && request.meta[0] == 5 {
+        let version = request.meta[0];
+        world.pipelined_fetches += u64::from(version == 6);
+        if world.knows_one_fetcher && version == 5 || world.knows_no_pipelining && version == 6 {
             return Box::pin(async { Err(RpcError::Malformed("unknown version".to_owned())) });
         }
         self.call(peer, request)
@@ -139,7 +148,7 @@ impl PeerRpc for Side {
                 cluster: None,
             };
             let deadline = request.deadline;
-            let response = match target.handle_rpc(&identity, request) {
+            let mut response = match target.handle_rpc(&identity, request) {
                 Reply::Now(response) => response,
                 Reply::Later(response) => {
                     let waited = deadline;
@@ -154,14 +163,29 @@ impl PeerRpc for Side {
             let link = side.net.0.lock().unwrap().links.get(&side.me).copied();
             if let (Some((rate, latency)), Ok(response)) = (link, &response) {
                 let bytes = u32::try_from(response.body.len()).unwrap();
+                let transfer = Duration::from_secs(1) * bytes / rate;
+                let mut sent = tokio::time::Instant::now() + transfer;
+                if let Some(busy_until) = side.net.0.lock().unwrap().busy_until.get_mut(&side.me) {
+                    sent = sent.max(*busy_until + transfer);
+                    *busy_until = sent;
+                }
                 // sleep-ok: the transfer time, on the paused clock.
-                tokio::time::sleep(latency + Duration::from_secs(1) * bytes / rate).await;
+                tokio::time::sleep_until(sent + latency).await;
             }
             // A network partition also drops responses in flight.
             let mut world = side.net.0.lock().unwrap();
             if world.lose_responses > 0 {
                 world.lose_responses -= 1;
                 return Err(RpcError::ConnectionLost { peer });
+            }
+            if let Ok(response) = &mut response
+                && world.damage_responses > 0
+                && response.body.len() > 100_000
+            {
+                world.damage_responses -= 1;
+                let mut body = response.body.to_vec();
+                body[99_999] ^= 1;
+                response.body = body.into();
             }
             let isolated = world
                 .isolated

@@ -6,11 +6,11 @@ use rivven_core_types::{BrokerId, MonoTime, Offset, PartitionId};
 
 use super::deferred::DeferredReads;
 use super::read_ahead::ReadAhead;
+use crate::core::pipelined::FetchAhead;
 use crate::core::{FetchPosition, ReplicaFetch, ReplicaFetched};
 use crate::driver::api::Fetched;
 use crate::driver::command::{ReplicaRead, ReplicaResponse};
-use crate::driver::fetch::protocol::FetchEntry;
-use crate::driver::fetch::session;
+use crate::driver::fetch::session::{self, ReportedPosition};
 use crate::driver::fetcher::sizing::first_partition_bytes;
 use crate::driver::shard::replicas::Replicas;
 use crate::error::ReplicationError;
@@ -28,7 +28,8 @@ pub(crate) fn fetch(
     let is_paused = read.session.as_ref().is_some_and(|s| s.is_paused());
     for reported in read.entries {
         let entry = reported.entry;
-        let (partition, offset) = (entry.partition, entry.position.fetch_offset);
+        let partition = entry.partition;
+        let offset = reported.next().position.fetch_offset;
         let mut max_bytes = read.partition_max_bytes.min(left);
         let throttled = max_bytes > 0 && is_throttled(replicas, partition, read.broker, now);
         if throttled {
@@ -58,12 +59,12 @@ pub(crate) fn fetch(
             position: entry.position,
             max_bytes,
         };
-        let response = respond(replicas, entry, &fetch, cached);
+        let response = respond(replicas, &reported, &fetch, cached);
         let mut sent_nothing = false;
         let mut committed = entry.high_watermark;
         if let Ok(ReplicaFetched::Data { high_watermark, .. }) = &response.result {
             let bytes = response.record_bytes();
-            committed = offset.min(*high_watermark);
+            committed = entry.position.fetch_offset.min(*high_watermark);
             left = left.saturating_sub(bytes);
             sent_nothing = bytes == 0 && !is_cold;
             if throttled {
@@ -110,12 +111,21 @@ pub(crate) fn fetch(
 /// response carries `cached`, the batches from the leader's cache of uncommitted writes.
 fn respond(
     replicas: &mut Replicas,
-    entry: FetchEntry,
+    reported: &ReportedPosition,
     fetch: &ReplicaFetch,
     cached: Vec<Bytes>,
 ) -> ReplicaResponse {
+    let entry = reported.entry;
     let result = replicas.drive(entry.partition, |core, log, view, now, out| {
-        core.serve_follower(now, (fetch, entry.horizon), view, log, out)
+        let Some(ahead) = reported.ahead else {
+            return core.serve_follower(now, (fetch, entry.horizon), view, log, out);
+        };
+        let ahead = FetchAhead {
+            fetch,
+            horizon: entry.horizon,
+            sent_end: ahead.fetch_offset,
+        };
+        core.serve_ahead(now, &ahead, view, log, out)
     });
     let mut result = result.flatten();
     let records = match &mut result {
@@ -124,6 +134,7 @@ fn respond(
         Ok(ReplicaFetched::Diverging { .. }) | Err(_) => Vec::new(),
     };
     ReplicaResponse {
+        begins_at: reported.next(),
         entry,
         result,
         records,

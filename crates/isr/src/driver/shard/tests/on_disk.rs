@@ -8,7 +8,7 @@ use rivven_core_types::{LogConfig, ReplicaLog};
 use rivven_segment_log::{SegmentLogConfig, SegmentLogStore};
 
 use super::*;
-use crate::driver::command::Command;
+use crate::driver::command::{Asked, Command};
 use crate::driver::tests::support::at;
 
 /// Keeps the background jobs until a test runs them.
@@ -109,7 +109,7 @@ impl Node {
 fn response(index: u32, reply: FetchReply) -> Command {
     Command::Fetched {
         leader: FIRST,
-        replies: vec![(partition(index), None, reply)],
+        replies: vec![(partition(index), Asked::InSession, reply)],
     }
 }
 

@@ -1,6 +1,7 @@
 //! Fetch positions and responses, when they reach a follower's shard in an unlucky order.
 
 use super::*;
+use crate::driver::command::Asked;
 
 #[test]
 fn abandoning_the_old_leaders_poll_keeps_the_new_leaders_response_valid() {
@@ -13,7 +14,11 @@ fn abandoning_the_old_leaders_poll_keeps_the_new_leaders_response_valid() {
     assert_eq!(named(&mut shard, SECOND, &Wanted::All).len(), 1);
     let given_up = Wanted::Session(vec![p]);
     assert_eq!(named(&mut shard, FIRST, &given_up), vec![]);
-    fetch_response::apply(&mut shard.replicas, SECOND, vec![(p, None, records(0, 1))]);
+    fetch_response::apply(
+        &mut shard.replicas,
+        SECOND,
+        vec![(p, Asked::InSession, records(0, 1))],
+    );
     assert_eq!(log_end(&shard, p), 1);
     let next = named(&mut shard, SECOND, &Wanted::Session(Vec::new()));
     assert_eq!(next.len(), 1, "the leader waits for the next position");
@@ -36,19 +41,31 @@ fn a_deposed_leaders_response_changes_nothing() {
         let p = partition(0);
         lead(&mut shard, p, FIRST, 0);
         let _first = named(&mut shard, FIRST, &Wanted::All);
-        fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, records(0, 0))]);
+        fetch_response::apply(
+            &mut shard.replicas,
+            FIRST,
+            vec![(p, Asked::InSession, records(0, 0))],
+        );
         let _again = named(&mut shard, FIRST, &Wanted::Session(Vec::new()));
         // The old leader's next response is in flight when a new leader takes over and receives
         // this log's position, which it counts for its high watermark.
         lead(&mut shard, p, SECOND, 1);
         assert_eq!(named(&mut shard, SECOND, &Wanted::All).len(), 1);
-        fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, late)]);
+        fetch_response::apply(
+            &mut shard.replicas,
+            FIRST,
+            vec![(p, Asked::InSession, late)],
+        );
         assert_eq!(
             log_end(&shard, p),
             1,
             "a deposed leader's response is ignored"
         );
-        fetch_response::apply(&mut shard.replicas, SECOND, vec![(p, None, records(1, 1))]);
+        fetch_response::apply(
+            &mut shard.replicas,
+            SECOND,
+            vec![(p, Asked::InSession, records(1, 1))],
+        );
         assert_eq!(
             log_end(&shard, p),
             2,
@@ -81,7 +98,7 @@ fn a_partition_that_backs_off_is_reported_later() {
     fetch_response::apply(
         &mut shard.replicas,
         FIRST,
-        vec![(p, None, FetchReply::Refused)],
+        vec![(p, Asked::InSession, FetchReply::Refused)],
     );
     let now = shard.replicas.fetch_positions(FIRST, &Wanted::Changed, ALL);
     assert!(now.entries.is_empty() && now.retry_at.is_some());

@@ -6,7 +6,9 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::core::Acks;
-use crate::driver::command::{Command, FlushDone, ReplicaRead, ReplicaResponse, WriteOptions};
+use crate::driver::command::{
+    Asked, Command, FlushDone, ReplicaRead, ReplicaResponse, WriteOptions,
+};
 use crate::driver::fetch::protocol::{FetchEntry, FetchHeader};
 use crate::driver::fetch::session::{ReportedPosition, Session, Sessions};
 use crate::driver::fetch::throttle::Side;
@@ -41,6 +43,7 @@ fn overdrawn() -> Shard {
 pub(super) fn session(sessions: &Sessions, broker: BrokerId, id: u64) -> Arc<Session> {
     let header = FetchHeader {
         fetcher: 0,
+        is_pipelined: false,
         node_epoch: epoch_of(broker),
         session_id: id,
         sequence: 0,
@@ -62,6 +65,7 @@ pub(super) fn reported(
 ) -> ReportedPosition {
     let offset = |offset| Offset::new(offset).unwrap();
     ReportedPosition {
+        ahead: None,
         entry: FetchEntry {
             partition,
             position: FetchPosition {
@@ -198,7 +202,8 @@ fn a_follower_that_has_reached_the_high_watermark_is_not_held() {
     let first = named(&mut shard, FIRST, &Wanted::All);
     assert_eq!(first.len(), 2, "the lag is not known yet");
     let responses = [(reached, 1), (behind, 9)];
-    let responses = responses.map(|(p, high_watermark)| (p, None, response(0, high_watermark)));
+    let responses =
+        responses.map(|(p, high_watermark)| (p, Asked::InSession, response(0, high_watermark)));
     fetch_response::apply(&mut shard.replicas, FIRST, responses.into());
     let positions = shard
         .replicas
@@ -224,7 +229,11 @@ fn a_throttled_follower_reports_its_position_on_request() {
     let p = partition(0);
     lead_with(&mut shard, p, FIRST, 0, &[FIRST]);
     let _first = named(&mut shard, FIRST, &Wanted::All);
-    fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, response(0, 9))]);
+    fetch_response::apply(
+        &mut shard.replicas,
+        FIRST,
+        vec![(p, Asked::InSession, response(0, 9))],
+    );
     assert_eq!(named(&mut shard, FIRST, &Wanted::Changed).len(), 1);
     assert_eq!(named(&mut shard, FIRST, &Wanted::Changed), []);
     let asked = FetchReply::Fetched(ReplicaFetched::Data {
@@ -239,7 +248,11 @@ fn a_throttled_follower_reports_its_position_on_request() {
         entry.sent.set_in_session(position);
         position
     };
-    fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, None, asked.clone())]);
+    fetch_response::apply(
+        &mut shard.replicas,
+        FIRST,
+        vec![(p, Asked::InSession, asked.clone())],
+    );
     assert_eq!(
         named(&mut shard, FIRST, &Wanted::Session(Vec::new())),
         [],
@@ -248,7 +261,11 @@ fn a_throttled_follower_reports_its_position_on_request() {
     let reported = named(&mut shard, FIRST, &Wanted::Changed);
     assert_eq!(reported, [(p, position)]);
     // The response to the report requests no further report.
-    fetch_response::apply(&mut shard.replicas, FIRST, vec![(p, Some(position), asked)]);
+    fetch_response::apply(
+        &mut shard.replicas,
+        FIRST,
+        vec![(p, Asked::Reported(position), asked)],
+    );
     assert_eq!(named(&mut shard, FIRST, &Wanted::Changed), []);
 }
 

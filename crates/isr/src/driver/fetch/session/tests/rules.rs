@@ -15,6 +15,7 @@ const BROKER: BrokerId = BrokerId::new(2);
 fn header(node_epoch: i64, session_id: u64, sequence: u64, last_received: u64) -> FetchHeader {
     FetchHeader {
         fetcher: 0,
+        is_pipelined: false,
         node_epoch: NodeEpoch::new(node_epoch),
         session_id,
         sequence,
@@ -289,4 +290,16 @@ fn a_log_is_watched_by_the_newest_session_of_a_broker_whoever_comes_last() {
         .filter_map(std::sync::Weak::upgrade)
         .collect();
     assert!(Arc::ptr_eq(&watching[1], &first), "the later one is gone");
+}
+
+#[test]
+fn a_pipelined_poll_has_one_turn_after_the_response_before_it() {
+    let mut table = Table::default();
+    table.finish(4);
+    assert_eq!(table.take_turn(4), Err(SessionError::OutOfTurn));
+    assert_eq!(table.take_turn(6), Ok(false));
+    assert_eq!(table.take_turn(5), Ok(true));
+    assert_eq!(table.take_turn(5), Err(SessionError::OutOfTurn));
+    table.finish(5);
+    assert_eq!(table.take_turn(6), Ok(true));
 }
