@@ -149,6 +149,9 @@ impl<T> Core<T> {
         {
             return self.answer(view, &record.id, op, Ok(Reply::Open(number)), caller);
         }
+        if let Op::Act { id, .. } = &op {
+            self.complete_with_request(id);
+        }
         self.submit(op, caller);
     }
 

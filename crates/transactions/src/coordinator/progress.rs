@@ -269,6 +269,19 @@ impl<T> Core<T> {
         }
     }
 
+    /// Lets a waiting completion share the command of the id's next request. After the next decision it would need a
+    /// command of its own, which the following transaction would wait for.
+    pub(super) fn complete_with_request(&mut self, id: &TransactionalId) {
+        if let Some(progress) = self.progress.get_mut(id)
+            && let Some(&key) = progress.durable.last()
+            && progress.proposed != Some(key)
+        {
+            // If the command fails, the completion's own timer repeats it.
+            progress.proposed = Some(key);
+            self.enqueue(Op::Complete(id.clone(), key), None);
+        }
+    }
+
     /// Records that markers are durable: at once if that unblocks a request, otherwise later.
     fn complete(
         &mut self,

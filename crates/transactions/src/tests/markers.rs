@@ -89,3 +89,19 @@ async fn an_operator_cannot_abort_a_committed_transaction() {
     let commit = Marker::new(p, TransactionNumber::new(1), Commit);
     assert_eq!(answer.await, Ok(Resolution::Decided(commit)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_producer_needs_two_raft_entries_per_transaction() {
+    let rig = Rig::new();
+    let mut p = rig.init(None).await.unwrap();
+    let before = rig.world().state.applied().get();
+    for _ in 0..10 {
+        rig.add(p, 0).await.unwrap();
+        p = rig.end(p, V2, Commit).await.unwrap();
+        // sleep-ok: the clock is paused. The markers are written before the next request.
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(rig.world().state.applied().get() - before, 20);
+    assert_eq!(rig.markers(0).await.len(), 10);
+    assert_eq!(rig.coordinator.state().active().count(), 0);
+}
