@@ -45,7 +45,7 @@ use self::write::flush::Flusher;
 use crate::disk::errors::{classify_retryable, is_shortage};
 use crate::disk::layout::partition_dir;
 use crate::disk::tail;
-use crate::recovery;
+use crate::recovery::{self, Recovered};
 use crate::segment::list::SegmentList;
 use crate::segment::{Boundary, Segment, missing_files, transactions};
 use crate::state_files::durable_mark::DurableMark;
@@ -153,10 +153,33 @@ impl SegmentLog {
         partition: PartitionId,
         initial: &InitialState,
     ) -> Result<(Self, u64), LogError> {
-        let (vfs, config) = (context.vfs(), &context.config);
+        let vfs = context.vfs();
         let path = partition_dir(&context.dir, partition);
         let meta = creation::load_or_create(context, partition, initial)?;
-        let mut found = recovery::recover(vfs, &context.open_files, &path, meta, config)?;
+        let found = recovery::recover(vfs, &context.open_files, &path, meta, &context.config)?;
+        let cut_bytes = found.cut_bytes;
+        let mut log = Self::assemble(context, found, initial);
+        log.compaction = crate::state_files::compaction::load(vfs, &path)?.map(Box::new);
+        log.checkpoint = Checkpoint::recover(&log.dir, &log.segments, log.epochs());
+        // Recovery may have truncated the log.
+        let end = log.log_end();
+        log.update_compaction(|state| state.make_dirty(end))?;
+        Ok((log, cut_bytes))
+    }
+
+    /// Opens a log whose directory this process has created from `initial`, and has not used since.
+    pub(crate) fn open_prepared(
+        context: &LogContext,
+        partition: PartitionId,
+        initial: &InitialState,
+    ) -> io::Result<Self> {
+        let files = creation::complete(context, partition, initial)?;
+        Ok(Self::assemble(context, files, initial))
+    }
+
+    fn assemble(context: &LogContext, mut found: Recovered, initial: &InitialState) -> Self {
+        let config = &context.config;
+        let path = partition_dir(&context.dir, found.meta.partition);
         let mut before = 0;
         for segment in &mut found.segments {
             segment.before = before;
@@ -172,9 +195,9 @@ impl SegmentLog {
             }
             checkpoint::offload_indexes(&dir, closed, &found.epochs);
         }
-        let mut log = Self {
-            compaction: crate::state_files::compaction::load(vfs, dir.path())?.map(Box::new),
-            checkpoint: Checkpoint::recover(&dir, &segments, &found.epochs),
+        Self {
+            compaction: None,
+            checkpoint: Checkpoint::default(),
             epochs: LeaderEpochs::new(found.epochs, false),
             health: Health::default(),
             appender: Appender::new(config.segment_bytes, config.index_interval_bytes),
@@ -187,11 +210,7 @@ impl SegmentLog {
             unfinished: Unfinished::default(),
             segments,
             dir,
-        };
-        // Recovery may have truncated the log.
-        let end = log.log_end();
-        log.update_compaction(|state| state.make_dirty(end))?;
-        Ok((log, found.cut_bytes))
+        }
     }
 
     /// Whether records may be acknowledged before they are durable.

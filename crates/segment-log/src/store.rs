@@ -227,9 +227,8 @@ impl SegmentLogStore {
         // Complete a removal that failed before it was added to `removals`.
         removal::delete_if_removed(self.vfs(), &self.context().trash, self.dir(), partition)?;
         // This process may have had the log open before, so it may still have journal entries.
-        if !initial.is_prepared {
-            self.context().journal.leave(partition, false)?;
-        }
+        self.context().journal.leave(partition, false)?;
+        self.0.prepared.note_use(partition);
         let (log, mut cut_bytes) = SegmentLog::open(self.context(), partition, initial)?;
         let is_unlisted = self.unlisted().contains(&partition);
         if is_unlisted {

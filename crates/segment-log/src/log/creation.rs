@@ -7,12 +7,13 @@ use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, Vfs, VfsFile as
 
 use super::directory::LogContext;
 use crate::disk::errors::corrupt;
-use crate::disk::frame;
 use crate::disk::layout::partition_dir;
 use crate::disk::open_files::Unsynced;
 use crate::disk::sync_gate::SyncGate;
 use crate::journal::{Creation, Unsettled};
+use crate::recovery::{self, Recovered};
 use crate::segment::Segment;
+use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::meta::{Meta, Pending};
 
@@ -23,8 +24,6 @@ pub(crate) struct InitialState {
     pub(crate) epochs: EpochTable,
     /// Whether records may be acknowledged before they are durable. See [`Meta`].
     pub(crate) lazy: bool,
-    /// Whether this process has already created the directory durably.
-    pub(crate) is_prepared: bool,
     /// The log shares it with the syncs of its first files.
     pub(crate) gate: SyncGate,
 }
@@ -50,7 +49,7 @@ pub(super) fn load_or_create(
     let store = &context.dir;
     let dir = partition_dir(store, partition);
     if let Some(meta) = Meta::load(vfs, &dir, partition)? {
-        if !initial.is_prepared && Segment::list(vfs, &dir)?.is_empty() {
+        if Segment::list(vfs, &dir)?.is_empty() {
             // The previous process stopped while creating the log, so its directory entry may not
             // be durable yet.
             vfs.sync_dir(&dir)?;
@@ -60,8 +59,25 @@ pub(super) fn load_or_create(
     }
     vfs.create_dir_all(&dir)?;
     check_unused(vfs, &dir)?;
+    recovery::remove_leftovers(vfs, &dir)?;
     create_directories(context, &[(partition, initial.clone())])?;
     Ok(initial.meta(partition))
+}
+
+/// Adds the remaining files to a directory from [`create_directories`]. Nothing has used it since, so it needs no recovery.
+pub(super) fn complete(
+    context: &LogContext,
+    partition: PartitionId,
+    initial: &InitialState,
+) -> io::Result<Recovered> {
+    let dir = partition_dir(&context.dir, partition);
+    Ok(Recovered {
+        meta: initial.meta(partition),
+        epochs: initial.epochs.clone(),
+        mark: DurableMark::create(&context.open_files, &dir)?,
+        segments: vec![Segment::create(&context.open_files, &dir, Offset::ZERO)?],
+        cut_bytes: 0,
+    })
 }
 
 /// Fails unless a directory without `meta` has only what an interrupted creation leaves.
@@ -74,7 +90,7 @@ pub(crate) fn check_unused(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Durably creates the directories of new logs.
+/// Durably creates the directories of new logs. Any that exists must be empty.
 ///
 /// The journal makes their files durable if it can. Otherwise each step is done for all logs before the next. The first sync
 /// of a step then writes the blocks that the files share, such as inodes, and leaves little to the others.
@@ -120,7 +136,6 @@ fn write_temporaries(
     let mut contents = Vec::new();
     for (path, bytes) in [meta].into_iter().chain(epochs.transpose()?) {
         let temporary = path.with_extension("tmp");
-        frame::remove_if_present(context.vfs(), &temporary)?;
         let file = context.open_files.open(&temporary, OpenMode::CreateNew)?;
         file.write_all_at(&bytes, 0)?;
         files.push(file.unsynced()?);

@@ -50,6 +50,15 @@ impl DurableMark {
         })
     }
 
+    /// Creates the empty mark of a new log.
+    pub(crate) fn create(files: &OpenFiles, dir: &Path) -> io::Result<Self> {
+        Ok(Self {
+            file: files.open(&dir.join(DURABLE_MARK), OpenMode::CreateNew)?,
+            value: None,
+            is_truncating: false,
+        })
+    }
+
     /// Restores the mark of an idle log from its saved value.
     pub(crate) fn restore(files: &OpenFiles, dir: &Path, value: Option<Offset>) -> Self {
         Self {

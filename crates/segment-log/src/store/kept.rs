@@ -106,6 +106,7 @@ impl KeptLogs<'_> {
             return Ok(None);
         }
         let _stale = store.recovered().remove(&partition);
+        let _obsolete = store.0.prepared.take(partition);
         let folder = store.dir().join(folder);
         let mut target = folder.join(name(partition, since));
         if since.is_none() && store.vfs().exists(&target)? {

@@ -141,19 +141,17 @@ impl LogOnDemand {
     }
 
     fn create(&self, settings: Option<&(LogConfig, Durability)>) -> Result<SegmentLog, LogError> {
-        let gate = self.store.0.prepared.take(self.partition)?;
-        let is_prepared = gate.is_some();
-        if !is_prepared {
+        let mut log = if let Some(initial) = self.store.0.prepared.take(self.partition)? {
+            SegmentLog::open_prepared(self.store.context(), self.partition, &initial)?
+        } else {
             self.store.begin_creation(&[self.partition])?;
-        }
-        let initial = InitialState {
-            epochs: self.epochs.clone(),
-            lazy: matches!(settings, Some((_, Durability::Replicated))),
-            is_prepared,
-            gate: gate.unwrap_or_default(),
+            let initial = InitialState {
+                epochs: self.epochs.clone(),
+                lazy: matches!(settings, Some((_, Durability::Replicated))),
+                ..InitialState::default()
+            };
+            self.store.open_or_create(self.partition, &initial)?.0
         };
-        let opened = self.store.open_or_create(self.partition, &initial);
-        let (mut log, _truncated) = opened?;
         if let Some((config, durability)) = settings {
             log.configure(config, *durability)?;
         }

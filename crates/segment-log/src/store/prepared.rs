@@ -11,7 +11,6 @@ use rivven_core_types::{
 
 use super::SegmentLogStore;
 use crate::disk::errors::is_shortage;
-use crate::disk::sync_gate::SyncGate;
 use crate::log::creation::{InitialState, create_directories};
 use crate::state_files::stored_logs::Entry;
 
@@ -20,16 +19,24 @@ const MAX_TOGETHER: usize = 32;
 
 /// The prepared logs that have had no append yet, each with the error if its creation failed.
 #[derive(Debug, Default)]
-pub(super) struct Prepared(Mutex<BTreeMap<PartitionId, io::Result<SyncGate>>>);
+pub(super) struct Prepared(Mutex<BTreeMap<PartitionId, io::Result<InitialState>>>);
 
 impl Prepared {
-    fn logs(&self) -> MutexGuard<'_, BTreeMap<PartitionId, io::Result<SyncGate>>> {
+    fn logs(&self) -> MutexGuard<'_, BTreeMap<PartitionId, io::Result<InitialState>>> {
         self.0.lock().unpoisoned()
     }
 
-    /// Returns the gate of a log that is listed in `STORED-LOGS` and has a durable directory. Forgets the log.
-    pub(super) fn take(&self, partition: PartitionId) -> io::Result<Option<SyncGate>> {
+    /// Returns the first state of a log that is listed in `STORED-LOGS` and has a durable directory. Forgets the log.
+    pub(super) fn take(&self, partition: PartitionId) -> io::Result<Option<InitialState>> {
         self.logs().remove(&partition).transpose()
+    }
+
+    /// Notes that a log is being opened in the ordinary way. Its directory then no longer has its first state.
+    pub(super) fn note_use(&self, partition: PartitionId) {
+        let mut logs = self.logs();
+        if logs.get(&partition).is_some_and(Result::is_ok) {
+            logs.remove(&partition);
+        }
     }
 
     /// Records the outcome of creating these logs. A failed sync must be reported to the first
@@ -41,8 +48,8 @@ impl Prepared {
         }
         let copy = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
         for (partition, initial) in logs {
-            let gate = outcome.as_ref().map(|()| initial.gate.clone());
-            self.logs().insert(*partition, gate.map_err(copy));
+            let created = outcome.as_ref().map(|()| initial.clone());
+            self.logs().insert(*partition, created.map_err(copy));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{
-    Durability, LogError, LogStore, NewLog, Offset, PartitionId, ReplicaLog, Rng,
+    Durability, LogConfig, LogError, LogStore, NewLog, Offset, PartitionId, ReplicaLog, Rng,
 };
 
 use crate::SegmentLogStore;
@@ -103,4 +103,57 @@ fn a_prepared_log_that_was_removed_is_listed_again_by_its_next_write() {
     store.remove(removed).unwrap();
     assert!(write_all(&store).iter().all(Result::is_ok));
     assert!(store.remembered().unwrap().unwrap().contains(&removed));
+}
+
+#[test]
+fn a_log_that_was_prepared_for_another_epoch_and_durability_stores_the_actual_ones() {
+    let vfs = MemVfs::new();
+    let before = listing_store(&vfs);
+    let id = new_logs()[0].partition;
+    let mut log = before.open(id).unwrap().log;
+    before.prepare(&new_logs());
+    log.configure(&LogConfig::default(), Durability::Replicated)
+        .unwrap();
+    log.assign_epoch(e(7), Offset::ZERO).unwrap();
+    log.append_as_leader(e(7), &batch(1, b"first", 0)).unwrap();
+    log.begin_flush().unwrap().job.run().unwrap();
+    let after = store(&vfs.lose_power(&mut Rng::new(1)));
+    let (log, _) = after.open_log(id).unwrap();
+    log.verify().unwrap();
+    assert_eq!(log.last_epoch(), Some(e(7)));
+    assert!(log.is_lazy());
+}
+
+#[test]
+fn a_prepared_log_takes_its_first_batch_after_a_lack_of_descriptors() {
+    let vfs = MemVfs::new();
+    let store = listing_store(&vfs);
+    let mut log = store.open(new_logs()[0].partition).unwrap().log;
+    store.prepare(&new_logs());
+    log.assign_epoch(e(4), Offset::ZERO).unwrap();
+    vfs.limit_descriptors(Some(0));
+    let first = batch(1, b"first", 0);
+    assert!(
+        log.append_as_leader(e(4), &first)
+            .unwrap_err()
+            .is_shortage()
+    );
+    vfs.limit_descriptors(None);
+    assert_eq!(
+        log.append_as_leader(e(4), &first).unwrap().base,
+        Offset::ZERO
+    );
+}
+
+#[test]
+fn a_prepared_log_that_was_set_aside_is_created_and_listed_again() {
+    let vfs = MemVfs::new();
+    let store = listing_store(&vfs);
+    let id = new_logs()[0].partition;
+    store.prepare(&new_logs());
+    store.kept().set_aside(id, None).unwrap().unwrap();
+    let mut log = store.open(id).unwrap().log;
+    log.assign_epoch(e(4), Offset::ZERO).unwrap();
+    log.append_as_leader(e(4), &batch(1, b"first", 0)).unwrap();
+    assert!(store.remembered().unwrap().unwrap().contains(&id));
 }
