@@ -6,6 +6,7 @@ pub(crate) mod exports;
 pub(crate) mod history;
 pub(crate) mod learners;
 pub(crate) mod lease;
+mod linger;
 pub(crate) mod messages;
 mod pipeline;
 pub(crate) mod receiver;

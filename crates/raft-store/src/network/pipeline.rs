@@ -6,6 +6,7 @@ use futures_util::stream::{FusedStream as _, FuturesOrdered};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
 
+use super::linger::Linger;
 use crate::runtime::sleep;
 use crate::types::TypeConfig;
 
@@ -14,10 +15,10 @@ use crate::types::TypeConfig;
 /// A request without entries carries only the commit index. It is held back while others are in
 /// flight, because its response would wait for theirs. Any later request replaces it: that one
 /// carries the commit index too, and openraft counts a response as acknowledging the earlier
-/// requests as well. It also waits for `linger`, which saves half the messages of a group with few writers.
+/// requests as well. It then waits at least for `least_linger`; see [`Linger`].
 pub(super) fn pipelined<'s, S, F>(
     input: S,
-    linger: Duration,
+    least_linger: Duration,
     max_in_flight: impl Fn() -> usize + Copy + Send + 's,
     call: impl Fn(AppendEntriesRequest<TypeConfig>) -> F + Send + 's,
 ) -> impl Stream<Item = F::Output> + Send + 's
@@ -25,11 +26,20 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 's,
     F: Future<Output: Send> + Send + 's,
 {
-    let state = (input.fuse(), FuturesOrdered::new(), None, None, call);
+    let policy = Linger::new(least_linger);
+    let state = (
+        input.fuse(),
+        FuturesOrdered::new(),
+        None,
+        None,
+        policy,
+        call,
+    );
     stream::unfold(
         state,
-        move |(mut input, mut calls, mut held, mut last_sent, call)| async move {
+        move |(mut input, mut calls, mut held, mut last_sent, mut policy, call)| async move {
             loop {
+                let linger = policy.wait();
                 if calls.is_empty() && (linger.is_zero() || input.is_terminated()) {
                     calls.extend(held.take().map(&call));
                 }
@@ -46,15 +56,21 @@ where
                         if rpc.entries.is_empty() && (may_linger || !calls.is_empty()) {
                             held = Some(rpc);
                         } else {
+                            if !rpc.entries.is_empty() {
+                                policy.on_entries(lingers);
+                            }
                             held = None;
                             last_sent = Some(rpc.last_log_id());
                             calls.push_back(call(rpc));
                         }
                     }
                     outcome = calls.next(), if !calls.is_empty() => {
-                        return Some((outcome?, (input, calls, held, last_sent, call)));
+                        return Some((outcome?, (input, calls, held, last_sent, policy, call)));
                     }
-                    () = async { sleep(linger).await }, if lingers => calls.extend(held.take().map(&call)),
+                    () = async { sleep(linger).await }, if lingers => {
+                        policy.on_expiry();
+                        calls.extend(held.take().map(&call));
+                    }
                     else => return None,
                 }
             }
@@ -89,6 +105,37 @@ mod tests {
             assert_eq!(sent.next().now_or_never().flatten(), expected);
         }
         assert_eq!(sent.next().await, Some(0));
+    }
+
+    /// Makes 1,000 writes, each after the one before has committed. Returns how many commit indexes were not sent at once.
+    async fn held_commits(waits_for_follower: impl Fn(u64) -> bool) -> usize {
+        let (requests, mut queue) = mpsc::unbounded_channel();
+        let input = stream::poll_fn(move |cx| queue.poll_recv(cx));
+        let call = |rpc: AppendEntriesRequest<TypeConfig>| std::future::ready(rpc.entries.len());
+        let sent = pipelined(input, Duration::ZERO, || 8, call);
+        let mut sent = Box::pin(sent);
+        let mut held = 0;
+        for index in 0..1000 {
+            // It renews tokio's budget, without which a ready channel looks empty.
+            tokio::task::yield_now().await;
+            requests.send(request(index, 1, index)).unwrap();
+            assert_eq!(sent.next().await, Some(1));
+            requests.send(request(index + 1, 0, index + 1)).unwrap();
+            if sent.next().now_or_never().is_none() {
+                held += 1;
+                if waits_for_follower(index) {
+                    assert_eq!(sent.next().await, Some(0));
+                }
+            }
+        }
+        held
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_index_waits_only_while_that_saves_requests() {
+        assert!(held_commits(|_| false).await > 950);
+        assert!(held_commits(|index| index % 20 == 0).await > 900);
+        assert!(held_commits(|_| true).await < 8);
     }
 
     /// A request with `entries` entries after index `prev`, and the commit index `commit`.

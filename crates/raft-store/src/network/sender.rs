@@ -75,7 +75,7 @@ pub(crate) struct Network {
     pub(crate) own_id: u64,
     pub(crate) lease: Arc<Lease>,
     pub(crate) learners: Learners,
-    /// How long a new commit index waits for entries to travel with.
+    /// The least time that a new commit index waits for entries to travel with.
     pub(crate) commit_linger: Duration,
 }
 
