@@ -131,6 +131,10 @@ fn prepare(seed: u64, options: &SwarmOptions) -> (Arc<RunContext>, Drawn) {
     cluster.set_limits(conditions.limits);
     if options.distance {
         cluster.network.set_distance(Distance::of(seed));
+        if !seed.is_multiple_of(3) {
+            // The clients' small load then counts as heavy, so followers pipeline their polls.
+            cluster.fetch_max_bytes = 8 << 10;
+        }
     } else if seed % 4 == 3 && names.is_none() && !conditions.cleans_up() {
         cluster.fetch_max_bytes = 1 << 10;
     }

@@ -130,18 +130,11 @@ struct SessionState {
     is_streaming: bool,
     /// The size of the last response.
     last_bytes: usize,
-    /// The time of the fastest fetch.
-    round_trip: Option<Duration>,
     /// Whether several polls may be in flight.
     is_pipelined: bool,
 }
 
 impl SessionState {
-    fn note_response(&mut self, response: &Result<RpcResponse, RpcError>, took: Duration) {
-        self.received = response.as_ref().map_or(0, |r| r.body.len());
-        self.round_trip = Some(self.round_trip.map_or(took, |fastest| fastest.min(took)));
-    }
-
     /// How long a poll with these positions waits for their syncs.
     const fn sync_wait(&self, positions: &Positions) -> Option<Duration> {
         let syncing = positions.syncing.len();
@@ -200,7 +193,7 @@ impl FetchLoop {
             } else {
                 let end = self.round(&mut session, size).await;
                 let took = self.clock.now().since(began);
-                let round_trip = session.round_trip.unwrap_or_default();
+                let round_trip = self.signals.round_trip.get();
                 size.adapt(&self.config, session.received, took, round_trip);
                 session.is_pipelined =
                     pipeline.begin(&self.config, session.received, took, round_trip);
@@ -222,6 +215,7 @@ impl FetchLoop {
                 RoundEnd::Failed(reason) => {
                     // The leader's session state is unknown now.
                     session = SessionState::default();
+                    self.signals.round_trip.forget();
                     failures += 1;
                     crate::metrics::FETCH_FAILURES.get().increment(1);
                     if is_warning_due(failures) {
@@ -291,7 +285,7 @@ impl FetchLoop {
                 biased;
                 response = &mut poll.call => {
                     let response = self.complete(response).await;
-                    session.note_response(&response, poll.sent_at.elapsed());
+                    self.note_response(session, &response, poll.sent_at.elapsed());
                     let end = self.handle_response(None, response).await;
                     session.last_received = sequence;
                     return end;
@@ -327,6 +321,18 @@ impl FetchLoop {
         // The poll was abandoned, and the leader may or may not have received it.
         session.again = poll.entries.iter().map(|e| e.partition).collect();
         RoundEnd::Again
+    }
+
+    fn note_response(
+        &self,
+        session: &mut SessionState,
+        response: &Result<RpcResponse, RpcError>,
+        took: Duration,
+    ) {
+        if let Ok(response) = response {
+            session.received = response.body.len();
+            self.signals.round_trip.note(took);
+        }
     }
 
     /// Fetches the pieces of a response that exceeds a frame.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use rivven_core_types::MonoTime;
 use tokio::sync::Notify;
 
+use super::sizing::RoundTrip;
 use crate::driver::command::Wanted;
 use crate::driver::fetch::protocol::MAX_FETCHERS;
 
@@ -52,6 +53,7 @@ pub(crate) struct Signals {
     heavy_at: AtomicU64,
     /// Consecutive failed fetches, written by fetcher 0.
     pub(crate) failures: AtomicU64,
+    pub(super) round_trip: RoundTrip,
 }
 
 impl Signals {
@@ -67,6 +69,7 @@ impl Signals {
             active: AtomicU8::new(0),
             heavy_at: AtomicU64::new(0),
             failures: AtomicU64::new(0),
+            round_trip: RoundTrip::new(),
         }
     }
 

@@ -22,7 +22,7 @@ use crate::driver::fetch::protocol::MAX_PIPELINED;
 const POLLS_PER_ROUND_TRIP: u32 = 4;
 /// How long a follower does without pipelining after a leader has not understood it, as an earlier release does.
 const PAUSE_IF_UNKNOWN: Duration = Duration::from_secs(60);
-/// The same after any other failure, and after a partition had to wait.
+/// The same after any other failure, and after partitions had to wait.
 const SHORT_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -31,6 +31,8 @@ pub(super) struct Pipeline {
     /// The record bytes that may be in transit. Without it, no further poll is sent.
     window: Option<usize>,
     paused_until: Option<Instant>,
+    /// How many polls in a row have left out a partition that had to wait.
+    throttled_polls: usize,
 }
 
 struct PipelinedPoll {
@@ -76,6 +78,19 @@ impl Pipeline {
             SHORT_PAUSE
         };
         self.paused_until = Some(Instant::now() + pause);
+    }
+
+    /// Ends the pipeline if partitions keep waiting. A quota or the disk is then the limit, and they need progress reports.
+    fn note_throttling(&mut self, is_throttled: bool) {
+        self.throttled_polls = if is_throttled {
+            self.throttled_polls + 1
+        } else {
+            0
+        };
+        if self.throttled_polls >= MAX_PIPELINED {
+            self.window = None;
+            self.paused_until = Some(Instant::now() + SHORT_PAUSE);
+        }
     }
 
     /// When the next poll is due. `None` if it has to wait for a response, or the pipeline is ending.
@@ -127,7 +142,7 @@ impl FetchLoop {
             if let Err(error) = &response {
                 pipeline.pause_after(error);
             }
-            session.note_response(&response, arrival.took);
+            self.note_response(session, &response, arrival.took);
             bytes += session.received;
             slowest = slowest.max(arrival.took);
             match self.handle_response(None, response).await {
@@ -137,7 +152,7 @@ impl FetchLoop {
         }
         session.received = bytes;
         if pipeline.window.is_some() {
-            let round_trip = session.round_trip.unwrap_or_default();
+            let round_trip = self.signals.round_trip.get();
             let sample = Sample {
                 bytes,
                 slowest,
@@ -155,7 +170,7 @@ impl FetchLoop {
         pipeline: &mut Pipeline,
     ) -> Result<Arrival, RoundEnd> {
         loop {
-            let due = pipeline.next_poll(session.round_trip.unwrap_or_default());
+            let due = pipeline.next_poll(self.signals.round_trip.get());
             let oldest = std::future::poll_fn(|context| pipeline.poll_oldest(context));
             let Some(due) = due else {
                 return Ok(oldest.await);
@@ -184,13 +199,9 @@ impl FetchLoop {
             total: pipeline.window.unwrap_or_default(),
             per_partition: self.config.fetch_partition_max_bytes,
         };
-        if positions.throttled_until.is_some() {
-            // A quota or the disk is the limit, and not the link. The partitions that wait need progress reports.
-            pipeline.window = None;
-            pipeline.paused_until = Some(Instant::now() + SHORT_PAUSE);
-        }
+        pipeline.note_throttling(positions.throttled_until.is_some());
         // The last poll has no successor that would end its wait.
-        let wait = session.round_trip.unwrap_or_default() / 2;
+        let wait = self.signals.round_trip.get() / 2;
         let numbered = Some((&*session, session.next));
         let fetch = self.send(node_epoch, positions.entries, numbered, size, wait);
         let fetch = fetch.map_err(RoundEnd::Failed)?;

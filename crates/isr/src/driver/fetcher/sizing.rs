@@ -1,5 +1,6 @@
 //! Adapts the size of a follower's fetches to its link.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::CALL_SLACK;
@@ -17,6 +18,37 @@ pub(crate) fn first_partition_bytes(config: &ReplicationConfig) -> usize {
     config.fetch_partition_max_bytes.min(FIRST_PARTITION_BYTES)
 }
 
+/// The time of the fastest fetch from one leader, in microseconds. Its fetchers share it, because one that begins under a
+/// heavy load never sees an empty link.
+#[derive(Debug)]
+pub(super) struct RoundTrip(AtomicU64);
+
+impl RoundTrip {
+    const UNKNOWN: u64 = u64::MAX;
+
+    pub(super) const fn new() -> Self {
+        Self(AtomicU64::new(Self::UNKNOWN))
+    }
+
+    pub(super) fn note(&self, took: Duration) {
+        let micros = u64::try_from(took.as_micros()).unwrap_or(Self::UNKNOWN);
+        self.0.fetch_min(micros, Ordering::Relaxed);
+    }
+
+    /// After a failure, the leader may be reached over another path.
+    pub(super) fn forget(&self) {
+        self.0.store(Self::UNKNOWN, Ordering::Relaxed);
+    }
+
+    /// Zero while it is unknown.
+    pub(super) fn get(&self) -> Duration {
+        match self.0.load(Ordering::Relaxed) {
+            Self::UNKNOWN => Duration::ZERO,
+            micros => Duration::from_micros(micros),
+        }
+    }
+}
+
 /// The record bytes to request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FetchSize {
@@ -32,7 +64,7 @@ impl FetchSize {
         }
     }
 
-    /// Learns from a fetch that has brought `received` bytes. `round_trip` is the session's fastest fetch.
+    /// Learns from a fetch that has brought `received` bytes.
     pub(super) fn adapt(
         &mut self,
         config: &ReplicationConfig,

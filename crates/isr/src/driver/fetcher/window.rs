@@ -18,7 +18,6 @@ const MAX_TIMELY: Duration = Duration::from_secs(1);
 pub(super) struct Sample {
     pub(super) bytes: usize,
     pub(super) slowest: Duration,
-    /// The time of the session's fastest fetch.
     pub(super) round_trip: Duration,
 }
 
