@@ -66,7 +66,7 @@ impl InTransit {
                 }
             };
             // A second entry of a partition has no records.
-            parts.entry(entry.partition).or_insert(Part {
+            parts.entry(entry.partition).or_insert_with(|| Part {
                 before: position,
                 after: after.map_or(Prediction::Unknown, Prediction::At),
                 is_refusal: matches!(entry.outcome, Outcome::Refused(_)),
