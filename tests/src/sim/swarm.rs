@@ -130,11 +130,11 @@ fn prepare(seed: u64, options: &SwarmOptions) -> (Arc<RunContext>, Drawn) {
     }
     cluster.set_limits(conditions.limits);
     if options.distance {
-        cluster.network.set_distance(Distance::of(seed));
+        let distance = Distance::of(seed);
         if !seed.is_multiple_of(3) {
-            // The clients' small load then counts as heavy, so followers pipeline their polls.
-            cluster.fetch_max_bytes = 8 << 10;
+            cluster.fetch_max_bytes = distance.small_fetch_bytes();
         }
+        cluster.network.set_distance(distance);
     } else if seed % 4 == 3 && names.is_none() && !conditions.cleans_up() {
         cluster.fetch_max_bytes = 1 << 10;
     }

@@ -37,6 +37,17 @@ impl Distance {
         }
     }
 
+    /// A `fetch_max_bytes` for which the clients' load is heavy, so that followers pipeline their polls.
+    ///
+    /// A follower gets no more per round trip. A lone far node must outrun the writes that the near ones commit without it.
+    pub(crate) const fn small_fetch_bytes(&self) -> usize {
+        if self.is_everywhere {
+            8 << 10
+        } else {
+            64 << 10
+        }
+    }
+
     pub(crate) fn configure(&self, config: &mut CoordinatorConfig) {
         if self.uses_preset {
             config.raft = config.raft.clone().wan();

@@ -176,3 +176,26 @@ async fn a_deposed_leaders_responses_in_transit_leave_no_trace() {
     until("the old leader is back", || cluster.record().isr.len() == 3).await;
     assert_in_sync(&cluster);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_far_follower_rejoins_while_a_near_one_commits_without_a_pause() {
+    let cluster = Cluster::start(rivven_core_types::Durability::Fsync, 2).await;
+    world(&cluster).links.insert(broker(3), (RATE, 2 * ONE_WAY));
+    world(&cluster).isolated.insert(broker(3));
+    for _ in 0..10 {
+        cluster.produce(1, large(), Acks::All).await.unwrap();
+    }
+    assert_eq!(cluster.record().isr.len(), 2);
+    world(&cluster).isolated.clear();
+    let mut ticks = tokio::time::interval(Duration::from_millis(2));
+    let small = batch(&"x".repeat(40_000));
+    for _ in 0..400 {
+        ticks.tick().await;
+        cluster
+            .produce(1, small.clone(), Acks::Leader)
+            .await
+            .unwrap();
+    }
+    assert!(world(&cluster).pipelined_fetches > 50);
+    assert_eq!(cluster.record().isr.len(), 3);
+}
