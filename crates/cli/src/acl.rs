@@ -77,7 +77,7 @@ struct AddArgs {
 
 /// Remove the ACLs that name exactly what the flags name
 ///
-/// The flags of an `security acl add` undo it. A flag that is left out matches every value, but an ACL that
+/// The flags of a `security acl add` undo it. A flag that is left out matches every value, but an ACL that
 /// denies is removed only with --deny.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:

@@ -180,6 +180,18 @@ impl Consumer {
         self.cursors.insert((topic, partition), Cursor::new(at));
     }
 
+    /// Adds partitions to read from their starts, without a stop. Unlike [`Self::bounds`], this works with a leader that
+    /// has lost contact with the controller, and so does not tell where its logs end.
+    pub fn assign_from_start(&mut self, partitions: &[i32]) -> Result<()> {
+        let topic = self.routes.last();
+        let starts = self.routes[topic].starts(&mut self.client, partitions, self.timeout)?;
+        for (index, start) in starts {
+            let start = start.map_err(|why| self.gave_up((topic, index), &why))?;
+            self.assign(index, Position::new(start, i64::MAX));
+        }
+        Ok(())
+    }
+
     /// Stops each partition before its first record of this time or later, in Unix milliseconds. Once
     /// the time has passed, a partition without such a record stops at its end.
     pub const fn stop_at_time(&mut self, until: i64) {

@@ -21,6 +21,9 @@ const DELETED_AFTER: Duration = Duration::from_secs(3);
 /// The reason why a partition without a leader fails.
 pub const NO_LEADER: &str = "it has no leader";
 
+/// One result for each partition of a request, in their order.
+type Answers<T> = Result<Vec<Result<T, String>>>;
+
 /// Pauses between two attempts.
 pub fn pause() {
     // A spurious wake-up only costs one extra request.
@@ -177,6 +180,48 @@ impl Route {
         patience: Duration,
     ) -> Result<BTreeMap<i32, Result<Bounds, String>>> {
         const ALL: IsolationLevel = IsolationLevel::ReadUncommitted;
+        self.ask_leaders(client, partitions, patience, |ask| {
+            let readable = ask(LATEST, isolation)?;
+            let ends = match isolation {
+                ALL => readable.clone(),
+                _ => ask(LATEST, ALL)?,
+            };
+            let starts = ask(since.unwrap_or(EARLIEST), ALL)?;
+            let offsets = starts.into_iter().zip(ends).zip(readable);
+            let bounds = offsets.map(|((start, end), readable)| {
+                let end = end?;
+                // A negative offset means that no record is recent enough.
+                let start = start.map(|start| if start < 0 { end } else { start })?;
+                Ok(Bounds {
+                    start,
+                    end,
+                    readable_end: readable?,
+                })
+            });
+            Ok(bounds.collect())
+        })
+    }
+
+    /// Like [`Self::bounds`], for the first offsets alone.
+    pub(crate) fn starts(
+        &mut self,
+        client: &mut Client,
+        partitions: &[i32],
+        patience: Duration,
+    ) -> Result<BTreeMap<i32, Result<i64, String>>> {
+        self.ask_leaders(client, partitions, patience, |ask| {
+            ask(EARLIEST, IsolationLevel::ReadUncommitted)
+        })
+    }
+
+    /// Runs `query` for each leader's partitions, and again for those that fail, until `patience` is over.
+    fn ask_leaders<T>(
+        &mut self,
+        client: &mut Client,
+        partitions: &[i32],
+        patience: Duration,
+        query: impl Fn(&mut dyn FnMut(i64, IsolationLevel) -> Answers<i64>) -> Answers<T>,
+    ) -> Result<BTreeMap<i32, Result<T, String>>> {
         let started = Instant::now();
         let mut found = BTreeMap::new();
         let mut pending = partitions.to_vec();
@@ -185,25 +230,8 @@ impl Route {
             for (leader, led) in self.by_leader(pending.iter().copied()) {
                 let mut ask =
                     |time, level| self.offsets(client, leader.as_ref(), &led, time, level);
-                let readable = ask(LATEST, isolation)?;
-                let ends = match isolation {
-                    ALL => readable.clone(),
-                    _ => ask(LATEST, ALL)?,
-                };
-                let starts = ask(since.unwrap_or(EARLIEST), ALL)?;
-                let ends = ends.into_iter().zip(readable);
-                for ((partition, start), (end, readable)) in led.iter().zip(starts).zip(ends) {
-                    let bounds = end.and_then(|end| {
-                        // A negative offset means that no record is recent enough.
-                        let start = start.map(|start| if start < 0 { end } else { start })?;
-                        Ok(Bounds {
-                            start,
-                            end,
-                            readable_end: readable?,
-                        })
-                    });
-                    found.insert(*partition, bounds);
-                }
+                let answers = query(&mut ask)?;
+                found.extend(led.into_iter().zip(answers));
             }
             pending.retain(|partition| !matches!(found.get(partition), Some(Ok(_))));
             if pending.is_empty() || started.elapsed() >= patience {
@@ -214,7 +242,6 @@ impl Route {
         }
     }
 
-    /// One result for each of `partitions`, in their order.
     fn offsets(
         &self,
         client: &mut Client,
@@ -222,7 +249,7 @@ impl Route {
         partitions: &[i32],
         timestamp: i64,
         isolation: IsolationLevel,
-    ) -> Result<Vec<Result<i64, String>>> {
+    ) -> Answers<i64> {
         let request = requests::list_offsets(self.name(), partitions, timestamp)
             .with_isolation_level((isolation == IsolationLevel::ReadCommitted).into());
         let response = match leader.map(|to| client.call(to, LIST_OFFSETS_VERSION, &request)) {

@@ -313,6 +313,9 @@ fn assign(
     if partitions.is_empty() {
         partitions.extend(0..count);
     }
+    if start == Start::Offset(0) && args.since.is_none() && !args.until_end {
+        return Ok(consumer.assign_from_start(&partitions)?);
+    }
     let bounds = consumer.bounds(&partitions, args.since.map(|since| since.millis))?;
     let highest = bounds.values().map(|bounds| bounds.end).max().unwrap_or(0);
     if let Start::Offset(offset @ 1..) = start {

@@ -141,6 +141,29 @@ async fn topics_are_managed_written_and_read_from_the_command_line() {
     cluster.check_no_panic().unwrap();
 }
 
+#[tokio::test]
+async fn a_topic_is_read_from_its_start_without_a_quorum() {
+    let mut options = ClusterOptions::with_long_timeouts();
+    options.nodes = 2;
+    let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let topics = Topics::of(&cluster);
+    topics.text("create t -p 1 -r 2");
+    topics.feed("produce t", "a\nb\n");
+    let leader = topics.json("describe t")["partitions"][0]["leader"].clone();
+    let leader = i32::try_from(leader.as_i64().unwrap()).unwrap();
+    let follower = 1 - cluster.node_of_broker(leader).await.unwrap();
+    cluster.kill(follower).unwrap();
+    let end_is_unknown = wait::until("the leader's session ends", LIMIT, async || {
+        let output = run(&mut topics.command("consume t -e --timeout 1s"), b"");
+        if output.status.success() {
+            return Err(Failure::new("it tells the log end"));
+        }
+        Ok(())
+    });
+    end_is_unknown.await.unwrap();
+    assert_eq!(topics.text("consume t -n 2"), "a\nb\n");
+}
+
 async fn manage(topics: &Topics) {
     let created = topics.json("create orders spare -p 2 --set retention.ms=7d");
     let orders = json!({"name": "orders", "created": true, "partitions": 2, "replicas": 3});
