@@ -36,6 +36,7 @@ use division::Load;
 pub(super) use division::Signals;
 use pipeline::Pipeline;
 use sizing::FetchSize;
+use window::Sample;
 
 mod division;
 mod pipeline;
@@ -188,18 +189,25 @@ impl FetchLoop {
                 self.signals.failures.store(failures, Ordering::Relaxed);
             }
             let began = self.clock.now();
-            let end = if session.is_pipelined {
+            let was_pipelined = session.is_pipelined;
+            let end = if was_pipelined {
                 self.pipelined_round(&mut session, &mut pipeline).await
             } else {
-                let end = self.round(&mut session, size).await;
-                let took = self.clock.now().since(began);
-                let round_trip = self.signals.round_trip.get();
-                size.adapt(&self.config, session.received, took, round_trip);
-                session.is_pipelined =
-                    pipeline.begin(&self.config, session.received, took, round_trip);
-                end
+                self.round(&mut session, size).await
             };
             let now = self.clock.now();
+            let sample = Sample {
+                bytes: session.received,
+                took: now.since(began),
+                round_trip: self.signals.round_trip.get(),
+            };
+            size.adapt(&self.config, sample.bytes, sample.took, sample.round_trip);
+            if was_pipelined {
+                // The pipeline may end because the link has become slow.
+                size.per_partition = sizing::first_partition_bytes(&self.config);
+            } else {
+                session.is_pipelined = pipeline.begin(&self.config, sample);
+            }
             session.last_bytes = session.received;
             session.is_streaming =
                 session.received < SMALL_RESPONSE_BYTES && now.since(began) < STREAM_GAP;
@@ -484,7 +492,11 @@ impl FetchLoop {
             lane: Lane::Bulk,
             meta,
             body,
-            deadline: max_wait + CALL_SLACK,
+            deadline: if header.is_pipelined {
+                pipeline::CALL_DEADLINE
+            } else {
+                max_wait + CALL_SLACK
+            },
         };
         Ok(InFlight {
             sent_at: Instant::now(),

@@ -281,6 +281,19 @@ impl Session {
         }
     }
 
+    /// Puts partitions at the front of the ready queue, in this order.
+    pub(crate) fn queue_first(&self, partitions: &[PartitionId]) {
+        if partitions.is_empty() {
+            return;
+        }
+        let mut ready = self.ready();
+        let others = std::mem::take(&mut ready.queue);
+        ready.queued.clear();
+        for partition in partitions.iter().copied().chain(others) {
+            ready.queue(partition);
+        }
+    }
+
     /// Makes the follower send its position again.
     pub(crate) fn request_position(&self, partition: PartitionId) {
         self.include_next(partition);

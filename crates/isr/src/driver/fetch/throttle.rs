@@ -162,6 +162,11 @@ impl Throttle {
         self.bucket().map_or(usize::MAX, |mut b| b.available(now))
     }
 
+    /// See [`TokenBucket::spare`].
+    pub(crate) fn spare(&self, now: MonoTime) -> usize {
+        self.bucket().map_or(usize::MAX, |mut b| b.spare(now))
+    }
+
     /// When the quota next allows a transfer; `None` if it does now.
     pub(crate) fn not_before(&self, now: MonoTime) -> Option<MonoTime> {
         self.bucket()?.not_before(now)

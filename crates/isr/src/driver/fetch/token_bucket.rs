@@ -51,6 +51,13 @@ impl TokenBucket {
         usize::try_from(self.balance.max(0) / NANOS_PER_SECOND).unwrap_or(usize::MAX)
     }
 
+    /// The part of [`Self::available`] above half a burst. There is none while the rate limits anyone.
+    pub(crate) fn spare(&mut self, now: MonoTime) -> usize {
+        let half = u128::from(self.bytes_per_second) * BURST.as_millis() / 2_000;
+        self.available(now)
+            .saturating_sub(usize::try_from(half).unwrap_or(usize::MAX))
+    }
+
     /// Charges transferred bytes.
     pub(crate) fn spend(&mut self, now: MonoTime, bytes: usize) {
         self.earn(now);

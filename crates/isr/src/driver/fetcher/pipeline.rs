@@ -14,11 +14,14 @@ use tokio::time::Instant;
 
 use super::sizing::FetchSize;
 use super::window::{self, Sample};
-use super::{FetchLoop, InFlight, RoundEnd, SessionState};
+use super::{CALL_SLACK, FetchLoop, InFlight, RoundEnd, SessionState};
 use crate::config::ReplicationConfig;
 use crate::driver::command::Wanted;
 use crate::driver::fetch::protocol::MAX_PIPELINED;
 
+/// A response queues behind the earlier ones. Each of those has [`CALL_SLACK`] from the one before it.
+pub(super) const CALL_DEADLINE: Duration =
+    Duration::from_secs(CALL_SLACK.as_secs() * MAX_PIPELINED as u64);
 const POLLS_PER_ROUND_TRIP: u32 = 4;
 /// How long a follower does without pipelining after a leader has not understood it, as an earlier release does.
 const PAUSE_IF_UNKNOWN: Duration = Duration::from_secs(60);
@@ -47,19 +50,8 @@ struct Arrival {
 
 impl Pipeline {
     /// Learns from an ordinary poll, and returns whether the next ones are pipelined.
-    pub(super) fn begin(
-        &mut self,
-        config: &ReplicationConfig,
-        bytes: usize,
-        took: Duration,
-        round_trip: Duration,
-    ) -> bool {
-        let sample = Sample {
-            bytes,
-            slowest: took,
-            round_trip,
-        };
-        self.window = window::next(config, None, sample);
+    pub(super) fn begin(&mut self, config: &ReplicationConfig, sample: Sample) -> bool {
+        self.window = window::first(config, sample);
         self.window.is_some()
             && self
                 .paused_until
@@ -128,15 +120,17 @@ impl FetchLoop {
         pipeline: &mut Pipeline,
     ) -> RoundEnd {
         let mut bytes = 0;
-        let mut slowest = Duration::ZERO;
+        let began = Instant::now();
         for _ in 0..MAX_PIPELINED {
             if pipeline.window.is_none() && pipeline.polls.is_empty() {
                 session.is_pipelined = false;
                 break;
             }
-            let arrival = match self.next_arrival(session, pipeline).await {
-                Ok(arrival) => arrival,
-                Err(end) => return end,
+            let next = self.next_arrival(session, pipeline);
+            let arrival = match tokio::time::timeout(CALL_SLACK, next).await {
+                Ok(Ok(arrival)) => arrival,
+                Ok(Err(end)) => return end,
+                Err(_) => return RoundEnd::Failed(format!("no response for {CALL_SLACK:?}")),
             };
             let response = self.complete(arrival.response).await;
             if let Err(error) = &response {
@@ -144,22 +138,26 @@ impl FetchLoop {
             }
             self.note_response(session, &response, arrival.took);
             bytes += session.received;
-            slowest = slowest.max(arrival.took);
+            if arrival.took > window::LATE
+                && let Some(window) = &mut pipeline.window
+            {
+                // The round may take many seconds, so the window cannot wait for its end.
+                *window = window::least(&self.config);
+            }
             match self.handle_response(None, response).await {
                 RoundEnd::Again => session.last_received += 1,
                 end @ (RoundEnd::Failed(_) | RoundEnd::Stopped) => return end,
             }
         }
         session.received = bytes;
-        if pipeline.window.is_some() {
-            let round_trip = self.signals.round_trip.get();
-            let sample = Sample {
-                bytes,
-                slowest,
-                round_trip,
-            };
-            pipeline.window = window::next(&self.config, pipeline.window, sample);
-        }
+        let sample = Sample {
+            bytes,
+            took: began.elapsed(),
+            round_trip: self.signals.round_trip.get(),
+        };
+        pipeline.window = pipeline
+            .window
+            .and_then(|window| window::next(&self.config, window, sample));
         RoundEnd::Again
     }
 

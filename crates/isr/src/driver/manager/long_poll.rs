@@ -242,20 +242,21 @@ async fn read_by_shard(
         shard.send(command).await.map_err(|_| RpcError::Shutdown)?;
         reads.push(response);
     }
+    let mut left_out = Vec::new();
     for read in reads {
         for mut response in read.await.map_err(|_| RpcError::Shutdown)? {
-            if left == 0
-                && !response.records.is_empty()
-                && let Some(session) = session
-            {
-                // Each shard may exceed its share of the response, so these records may not fit.
-                // They come first in the next response.
+            // Each shard may exceed its share of the response, so these records may not fit.
+            if left == 0 && !response.records.is_empty() {
                 response.records.clear();
-                session.queue_remainder(response.entry.partition);
+                left_out.push(response.entry.partition);
             }
             left = left.saturating_sub(response.record_bytes());
             responses.push(response);
         }
+    }
+    if let Some(session) = session {
+        // The shard that has filled this response has already queued its other partitions, and would fill the next one too.
+        session.queue_first(&left_out);
     }
     Ok(responses)
 }

@@ -199,3 +199,44 @@ async fn a_far_follower_rejoins_while_a_near_one_commits_without_a_pause() {
     assert!(world(&cluster).pipelined_fetches > 50);
     assert_eq!(cluster.record().isr.len(), 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn responses_that_queue_for_longer_than_one_deadline_are_not_sent_again() {
+    let cluster = distant_cluster().await;
+    // The followers stay in the ISR, whose lag time is only 2 s here.
+    world(&cluster).no_controller = true;
+    load(&cluster, 1, 15).await;
+    set_rate(&cluster, 400_000);
+    // The link needs 10 s.
+    let took = load(&cluster, 1, 1).await;
+    assert!(took < Duration::from_secs(11), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_with_a_backlog_does_not_starve_another() {
+    let (cluster, partitions) = super::pacing::cluster(12, [RATE; 2]).await;
+    set_rate(&cluster, RATE / 2);
+    world(&cluster).busy_until.insert(broker(3), Instant::now());
+    world(&cluster).knows_one_fetcher = true;
+    world(&cluster).isolated.insert(broker(3));
+    for partition in partitions.iter().step_by(2) {
+        let burst = super::pacing::burst(&cluster, *partition, 12, Acks::All);
+        assert!(burst.await.unwrap().iter().all(Result::is_ok));
+    }
+    world(&cluster).isolated.clear();
+    until("broker 3 catches up", || {
+        let log = cluster.stores[&broker(3)].log(partitions[0]);
+        log.is_some_and(|log| log.log_end() > at(0))
+    })
+    .await;
+    for _ in 0..10 {
+        let began = Instant::now();
+        let write = write_of(partitions[1], batch("x"), Acks::All);
+        cluster.node(1).produce(write).await.unwrap();
+        assert!(
+            began.elapsed() < Duration::from_millis(300),
+            "{:?}",
+            began.elapsed()
+        );
+    }
+}

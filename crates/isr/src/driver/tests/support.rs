@@ -148,6 +148,7 @@ impl PeerRpc for Side {
                 cluster: None,
             };
             let deadline = request.deadline;
+            let expiry = tokio::time::Instant::now() + deadline;
             let mut response = match target.handle_rpc(&identity, request) {
                 Reply::Now(response) => response,
                 Reply::Later(response) => {
@@ -170,7 +171,11 @@ impl PeerRpc for Side {
                     *busy_until = sent;
                 }
                 // sleep-ok: the transfer time, on the paused clock.
-                tokio::time::sleep_until(sent + latency).await;
+                tokio::time::sleep_until(expiry.min(sent + latency)).await;
+                if expiry < sent + latency {
+                    let waited = deadline;
+                    return Err(RpcError::Timeout { peer, waited });
+                }
             }
             // A network partition also drops responses in flight.
             let mut world = side.net.0.lock().unwrap();

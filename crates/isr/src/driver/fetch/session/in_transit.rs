@@ -12,7 +12,7 @@ use crate::core::FetchPosition;
 use crate::driver::fetch::protocol::{Outcome, Premise, ResponseEntry};
 
 /// One response takes at most this share of the window, because the follower can confirm only whole responses.
-const SHARES_PER_WINDOW: usize = 4;
+const SHARES_PER_WINDOW: usize = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct InTransit(VecDeque<Response>);
@@ -196,7 +196,7 @@ mod tests {
         let mut sent = InTransit::default();
         let bytes = one_record(0).1.len();
         sent.add(1, &[one_record(0)]);
-        assert_eq!(sent.room(4000), 1000);
+        assert_eq!(sent.room(3000), 1000);
         assert_eq!(sent.room(bytes + 5), 5);
         assert_eq!(sent.room(bytes - 1), 0);
     }

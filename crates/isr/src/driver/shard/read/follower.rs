@@ -33,14 +33,14 @@ pub(crate) fn fetch(
         let mut max_bytes = read.partition_max_bytes.min(left);
         let throttled = max_bytes > 0 && is_throttled(replicas, partition, read.broker, now);
         if throttled {
-            max_bytes = max_bytes.min(
-                replicas
-                    .context()
-                    .throttles
-                    .leader
-                    .of(partition)
-                    .available(now),
-            );
+            let quota = replicas.context().throttles.leader.of(partition);
+            // A follower with records in transit asks far more often than the others, and must not take their turns.
+            let granted = if reported.ahead.is_some() {
+                quota.spare(now)
+            } else {
+                quota.available(now)
+            };
+            max_bytes = max_bytes.min(granted);
         }
         let cached = replicas.tails().read(partition, offset, max_bytes);
         let is_cold = max_bytes > 0
@@ -89,7 +89,7 @@ pub(crate) fn fetch(
             if has_unsent && !throttled {
                 // The response is full, so the records go into the next one.
                 session.queue_remainder(partition);
-            } else if has_unsent {
+            } else if has_unsent && reported.ahead.is_none() {
                 let quotas = &replicas.context().throttles.leader;
                 if deferred.push(quotas, partition, session) {
                     quotas.of(partition).count_wait();

@@ -309,3 +309,26 @@ fn a_tick_resumes_a_bounded_number_in_turn() {
     deferred.resume(&spent, now());
     assert_eq!(second.ready_count(), 1);
 }
+
+#[test]
+fn a_follower_with_records_in_transit_leaves_a_scarce_quota_to_the_others() {
+    let mut shard = shard_with(&MemLogStore::default(), &config());
+    let p = partition(0);
+    lead_with(&mut shard, p, ME, 0, &[FIRST, ME]);
+    write(&mut shard, p);
+    write(&mut shard, p);
+    fetch(&mut shard, FIRST, reported(p, 2, 2, 1), None);
+    let session = session(&Sessions::default(), SECOND, 1);
+    let quota = &shard.replicas.context().throttles.leader.general;
+    assert_eq!(quota.available(now() + Duration::from_secs(1)), 102);
+
+    let plain = reported(p, 0, 0, 1);
+    let ahead = ReportedPosition {
+        ahead: Some(reported(p, 1, 0, 1).entry.position),
+        ..plain
+    };
+    let mut read = |position| bytes_of(&fetch(&mut shard, SECOND, position, Some(&session)));
+    assert!(read(ahead) > 51);
+    assert_eq!(read(ahead), 0);
+    assert!(read(plain) > 0);
+}
