@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt as _, Stream, StreamExt};
 use openraft::Raft;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::vote::leader_id_std::CommittedLeaderId;
@@ -326,25 +326,30 @@ impl RaftStateMachine<TypeConfig> for Machine {
             None => QUICK_APPLY_BYTES,
             Some(_) => APPLY_BYTES,
         };
-        let mut chunks = entries.ready_chunks(APPLY_CHUNK_ENTRIES);
+        // `ready_chunks` would allocate a whole chunk for each lone entry.
+        let mut entries = entries.fuse();
         let mut bytes = 0;
-        while let Some(chunk) = chunks.next().await {
-            let mut part = Vec::new();
-            for entry in chunk {
+        while let Some(first) = entries.next().await {
+            let ready = std::iter::from_fn(|| entries.next().now_or_never().flatten());
+            let mut chunk = Vec::new();
+            for entry in std::iter::once(first)
+                .chain(ready)
+                .take(APPLY_CHUNK_ENTRIES)
+            {
                 let entry = entry?;
                 bytes += entry_bytes(&entry.0);
-                part.push(entry);
+                chunk.push(entry);
                 if bytes >= max_bytes {
-                    self.apply_chunk(std::mem::take(&mut part)).await?;
-                    bytes = 0;
-                    // After a restart there may be a long log, all in memory. Without yielding,
-                    // nothing else on this thread would run, including the heartbeats of another
-                    // group.
-                    tokio::task::yield_now().await;
+                    break;
                 }
             }
-            if !part.is_empty() {
-                self.apply_chunk(part).await?;
+            self.apply_chunk(chunk).await?;
+            if bytes >= max_bytes {
+                bytes = 0;
+                // After a restart there may be a long log, all in memory. Without yielding,
+                // nothing else on this thread would run, including the heartbeats of another
+                // group.
+                tokio::task::yield_now().await;
             }
         }
         Ok(())
