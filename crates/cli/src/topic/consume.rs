@@ -309,7 +309,7 @@ fn assign(
     let check = |index: &i32| topic_lookup::check_partition(topic, count, *index);
     let checked = args.partitions.iter().try_for_each(check);
     checked.map_err(Failure::BadInput)?;
-    let mut partitions = args.partitions.clone();
+    let mut partitions = Vec::from_iter(BTreeSet::from_iter(args.partitions.clone()));
     if partitions.is_empty() {
         partitions.extend(0..count);
     }

@@ -149,6 +149,7 @@ async fn a_topic_is_read_from_its_start_without_a_quorum() {
     let topics = Topics::of(&cluster);
     topics.text("create t -p 1 -r 2");
     topics.feed("produce t", "a\nb\n");
+    assert_eq!(topics.text("consume t -e -p 0,0"), "a\nb\n");
     let leader = topics.json("describe t")["partitions"][0]["leader"].clone();
     let leader = i32::try_from(leader.as_i64().unwrap()).unwrap();
     let follower = 1 - cluster.node_of_broker(leader).await.unwrap();
