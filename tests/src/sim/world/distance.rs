@@ -39,10 +39,10 @@ impl Distance {
 
     /// A `fetch_max_bytes` for which the clients' load is heavy, so that followers pipeline their polls.
     ///
-    /// A follower gets no more per round trip. A lone far node must outrun the writes that the near ones commit without it.
+    /// A follower gets no more per round trip, and must outrun the clients to catch up. They write faster if two nodes are near.
     pub(crate) const fn small_fetch_bytes(&self) -> usize {
         if self.is_everywhere {
-            8 << 10
+            16 << 10
         } else {
             64 << 10
         }
