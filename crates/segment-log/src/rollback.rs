@@ -34,6 +34,8 @@ pub(crate) struct Positions {
     writer: Mutex<Option<Writer>>,
     /// Held during a sync, so that no caller returns while another one syncs its writes.
     syncing: Mutex<()>,
+    /// Held while the checkpoint inside the directory is replaced. Taken before all others.
+    checkpointing: Mutex<()>,
 }
 
 /// What the store found when it was opened. [`Positions::begin`] forgets it.
@@ -86,6 +88,7 @@ impl Positions {
             found: Mutex::new(found),
             writer: Mutex::default(),
             syncing: Mutex::default(),
+            checkpointing: Mutex::default(),
         })
     }
 
@@ -158,13 +161,38 @@ impl Positions {
         self.table().observe(partition, end, epochs);
     }
 
-    /// Durably raises the stamp, and the positions to `high_watermarks`.
+    /// Durably lowers a log's saved high watermark, before the log gives up committed records from `end` on. After a
+    /// crash, the records that replace them would otherwise count as committed.
+    pub(crate) fn lower_checkpoint(
+        &self,
+        vfs: &dyn Vfs,
+        dir: &Path,
+        partition: PartitionId,
+        end: Offset,
+    ) -> Result<(), LogError> {
+        if self.table().offset(partition) <= Some(end) {
+            return Ok(());
+        }
+        let _turn = self.checkpointing.lock().unpoisoned();
+        let mut saved = high_watermarks::load(vfs, dir)?;
+        if let Some((_, offset)) = saved.iter_mut().find(|(id, _)| *id == partition)
+            && *offset > end
+        {
+            *offset = end;
+            high_watermarks::save(vfs, dir, &saved)?;
+        }
+        Ok(())
+    }
+
+    /// Saves `high_watermarks` inside the directory. Then durably raises the stamp, and the positions to them.
     pub(crate) fn checkpoint(
         &self,
         vfs: &dyn Vfs,
         dir: &Path,
         high_watermarks: &[(PartitionId, Offset)],
-    ) -> io::Result<()> {
+    ) -> Result<(), LogError> {
+        let _turn = self.checkpointing.lock().unpoisoned();
+        high_watermarks::save(vfs, dir, high_watermarks)?;
         if self.writer().is_none() {
             self.table().checkpoint_in_memory(high_watermarks);
             return Ok(());
@@ -175,7 +203,7 @@ impl Positions {
             self.table().checkpoint(stamp, high_watermarks);
             writer.is_outdated = true;
         }
-        self.sync()
+        Ok(self.sync()?)
     }
 
     /// See [`rivven_core_types::LogStore::record_catch_up`].

@@ -39,7 +39,7 @@ use crate::segment::trash::Trash;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::scrub_progress::ScrubProgress;
 use crate::state_files::stored_logs::{Entry, STORED_LOGS, StoredLogs};
-use crate::state_files::{high_watermarks, loss_record, shutdown};
+use crate::state_files::{loss_record, shutdown};
 
 /// The partition logs in one directory. Each partition has a subdirectory named
 /// `<topic uuid>-<index>`, and the store also holds the high-watermark checkpoint.
@@ -464,8 +464,7 @@ impl LogStore for SegmentLogStore {
     }
 
     fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError> {
-        let (vfs, dir) = (self.vfs(), self.dir());
-        high_watermarks::save(vfs, dir, high_watermarks)?;
-        Ok(self.positions().checkpoint(vfs, dir, high_watermarks)?)
+        self.positions()
+            .checkpoint(self.vfs(), self.dir(), high_watermarks)
     }
 }

@@ -146,6 +146,13 @@ impl Table {
             .map(|(_, (partition, position))| (partition, position.offset))
     }
 
+    pub(super) fn offset(&self, partition: PartitionId) -> Option<Offset> {
+        match self.entries.get(&partition) {
+            Some(entry) => Some(entry.position.offset),
+            None => self.idle.get(&partition).map(|idle| idle.offset),
+        }
+    }
+
     pub(super) fn observe(&mut self, partition: PartitionId, end: Offset, epochs: &EpochTable) {
         if self
             .idle

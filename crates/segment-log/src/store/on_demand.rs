@@ -223,6 +223,16 @@ impl LogOnDemand {
         })
     }
 
+    /// Call it before the log end goes back to `end`.
+    fn lower_checkpoint(&self, end: Offset) -> Result<(), LogError> {
+        let store = &self.store;
+        let lowered =
+            store
+                .positions()
+                .lower_checkpoint(store.vfs(), store.dir(), self.partition, end);
+        lowered.map_err(classify_retryable)
+    }
+
     fn unload_if_idle(&mut self) {
         if let Some(idle) = self.loaded.get().and_then(|log| IdleLog::pack(log))
             && let Some(log) = self.loaded.take()
@@ -405,6 +415,7 @@ impl ReplicaLog for LogOnDemand {
             let _any = self.epochs.truncate(end);
             return Ok(Offset::ZERO);
         }
+        self.lower_checkpoint(end)?;
         self.truncate(end, |log| log.truncate_to(end))
     }
 
@@ -413,6 +424,7 @@ impl ReplicaLog for LogOnDemand {
             self.epochs = EpochTable::default();
             return Ok(());
         }
+        self.lower_checkpoint(start)?;
         self.truncate(self.log_start().min(start), |log| log.reset_to(start))
     }
 

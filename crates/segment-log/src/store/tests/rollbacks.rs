@@ -296,3 +296,36 @@ fn the_files_of_the_previous_release_are_converted_once() {
         );
     }
 }
+
+#[test]
+fn records_that_replace_committed_ones_do_not_inherit_their_high_watermark() {
+    for end in [o(1), o(0)] {
+        let vfs = MemVfs::new();
+        let before = store(&vfs);
+        before.remember_stored().unwrap();
+        let mut log = before.open(partition()).unwrap().log;
+        let write = |log: &mut dyn ReplicaLog, epoch| {
+            log.assign_epoch(epoch, log.log_end()).unwrap();
+            for _ in 0..3 {
+                log.append_as_leader(epoch, &batch(1, b"x", 0)).unwrap();
+            }
+            log.begin_flush().unwrap().job.run().unwrap();
+        };
+        write(&mut *log, e(1));
+        let other = (PartitionId::new(partition().topic, 999), o(7));
+        before
+            .save_checkpoint(&[(partition(), o(3)), other])
+            .unwrap();
+        if end == o(0) {
+            log.reset_to(end).unwrap();
+        } else {
+            log.truncate_to(end).unwrap();
+        }
+        write(&mut *log, e(2));
+        let after = store(&vfs.restart_process());
+        assert_eq!(
+            after.load_checkpoint().unwrap(),
+            [(partition(), end), other]
+        );
+    }
+}
