@@ -102,3 +102,26 @@ async fn a_copy_without_a_raft_log_finds_voters_that_come_back_elsewhere() {
     }
     assert!(cluster.wait(LIMIT, all_active).await);
 }
+
+/// The first seed that responds knows only the old addresses of the others, and then moves again.
+#[tokio::test(start_paused = true)]
+async fn a_node_without_a_raft_log_asks_the_seeds_that_respond_later() {
+    let mut cluster = SimCluster::start_and_join(3, 1, 1).await.unwrap();
+    let early = cluster.nodes[3].disk.copy().restart_process();
+    assert!(cluster.wait(LIMIT, all_active).await);
+    cluster.wait(Duration::from_secs(3), |_| false).await;
+    cluster.kill(3);
+    cluster.nodes[3].disk = early;
+    for (moved, started) in [(0..3, vec![0, 3]), (0..1, vec![0, 1, 2])] {
+        for n in moved {
+            cluster.kill(n);
+            let address = cluster.new_address();
+            cluster.move_node(n, address);
+        }
+        for n in started {
+            cluster.boot(n).await.unwrap();
+        }
+        cluster.wait(Duration::from_secs(3), |_| false).await;
+    }
+    assert!(cluster.wait(LIMIT, all_active).await);
+}

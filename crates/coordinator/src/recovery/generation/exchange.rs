@@ -25,6 +25,7 @@ use crate::context::NodeContext;
 use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
+use crate::messages::MemberInfo;
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::quorum_record::RecoveryFile;
@@ -318,8 +319,8 @@ impl Generations {
     }
 
     /// Announces and advances this node's generation, and takes the node through any quarantine.
-    /// Runs until the node must stop, and returns the reason.
-    pub(crate) async fn run(&self) -> CoordinatorError {
+    /// Runs until the node must stop, and returns the reason. `members` is as for [`Self::learn_voters`].
+    pub(crate) async fn run(&self, members: impl Fn() -> Vec<MemberInfo>) -> CoordinatorError {
         let mut quarantines = Quarantines::default();
         let mut leaders = BTreeSet::new();
         let mut round = 0u32;
@@ -328,7 +329,7 @@ impl Generations {
             let peers = &(&self.witnesses() | &leaders) | &(&self.restore.peers() | &survivors);
             let reports = self.compare_with_all(&peers).await;
             if reports.len() < peers.len() {
-                self.learn_voters_again().await;
+                self.learn_voters_again(members()).await;
                 self.restore
                     .locate_silent(reports.keys().collect(), round)
                     .await;

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use rivven_core_types::NodeName;
+
 use super::{Generations, RETRY_INTERVAL};
 use crate::messages::MemberInfo;
 use crate::sync::lock;
@@ -26,10 +28,7 @@ impl Generations {
             if self.rafts.metadata().is_initialized() {
                 break BTreeSet::new();
             }
-            for member in members() {
-                self.restore.note_address(&member.name, member.address);
-            }
-            if let Some(voters) = self.restore.ask_for_voters().await {
+            if let Some(voters) = self.ask_members(members()).await {
                 break voters;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -40,12 +39,20 @@ impl Generations {
         gate.awaits_voters = false;
     }
 
-    /// Asks again while the log is empty. The first answer may have had old addresses, or former voters.
-    pub(super) async fn learn_voters_again(&self) {
+    /// Asks again while the log is empty. The first answer may have had old addresses or former voters, and the peer
+    /// that gave it may have gone.
+    pub(super) async fn learn_voters_again(&self, members: Vec<MemberInfo>) {
         if !self.rafts.metadata().is_initialized()
-            && let Some(voters) = self.restore.ask_for_voters().await
+            && let Some(voters) = self.ask_members(members).await
         {
             lock(&self.progress).reported_voters = voters;
         }
+    }
+
+    async fn ask_members(&self, members: Vec<MemberInfo>) -> Option<BTreeSet<NodeName>> {
+        for member in members {
+            self.restore.note_address(&member.name, member.address);
+        }
+        self.restore.ask_for_voters().await
     }
 }
