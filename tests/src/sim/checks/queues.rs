@@ -15,7 +15,6 @@ use crate::sim::state::transaction_history::Output;
 pub(crate) const GROUP: &str = "workers";
 pub(crate) const DELIVERY_LIMIT: i16 = 3;
 const POLL: Duration = Duration::from_millis(200);
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All transactions must have ended.
 pub(crate) async fn check_at_end(ctx: &RunContext, inputs: &[PartitionId]) {
@@ -94,7 +93,7 @@ async fn check_records(
     let (end, mut log) = (ctx.history().seen(partition).committed, None);
     for node in ctx.running() {
         let read = timeout(
-            READ_TIMEOUT,
+            RECOVERY_LIMIT,
             CommittedRead::from_offset(
                 &node.coordinator,
                 partition,
