@@ -34,8 +34,19 @@ pub(crate) struct Positions {
     writer: Mutex<Option<Writer>>,
     /// Held during a sync, so that no caller returns while another one syncs its writes.
     syncing: Mutex<()>,
-    /// Held while the checkpoint inside the directory is replaced. Taken before all others.
-    checkpointing: Mutex<()>,
+    /// The logs that this process has truncated. Held while the checkpoint inside the directory is replaced, and
+    /// taken before all others.
+    truncated: Mutex<BTreeSet<PartitionId>>,
+}
+
+/// A change that removes the last records of a log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Truncation {
+    pub(crate) partition: PartitionId,
+    /// The first offset that it removes.
+    pub(crate) from: Offset,
+    /// The log end after it. A reset may move that forward.
+    pub(crate) end: Offset,
 }
 
 /// What the store found when it was opened. [`Positions::begin`] forgets it.
@@ -88,7 +99,7 @@ impl Positions {
             found: Mutex::new(found),
             writer: Mutex::default(),
             syncing: Mutex::default(),
-            checkpointing: Mutex::default(),
+            truncated: Mutex::default(),
         })
     }
 
@@ -161,27 +172,32 @@ impl Positions {
         self.table().observe(partition, end, epochs);
     }
 
-    /// Durably lowers a log's saved high watermark, before the log gives up committed records from `end` on. After a
-    /// crash, the records that replace them would otherwise count as committed.
-    pub(crate) fn lower_checkpoint(
+    /// Durably lowers a log's saved high watermark and its position, before the log is truncated. After a crash, the
+    /// records that replace committed ones would otherwise count as committed.
+    pub(crate) fn prepare_truncation(
         &self,
         vfs: &dyn Vfs,
         dir: &Path,
-        partition: PartitionId,
-        end: Offset,
+        truncation: Truncation,
+        epochs: &EpochTable,
     ) -> Result<(), LogError> {
-        if self.table().offset(partition) <= Some(end) {
-            return Ok(());
+        let Truncation {
+            partition,
+            from,
+            end,
+        } = truncation;
+        let mut truncated = self.truncated.lock().unpoisoned();
+        truncated.insert(partition);
+        if self.table().offset(partition) > Some(end) {
+            let mut saved = high_watermarks::load(vfs, dir)?;
+            if let Some((_, offset)) = saved.iter_mut().find(|(id, _)| *id == partition)
+                && *offset > end
+            {
+                *offset = end;
+                high_watermarks::save(vfs, dir, &saved)?;
+            }
         }
-        let _turn = self.checkpointing.lock().unpoisoned();
-        let mut saved = high_watermarks::load(vfs, dir)?;
-        if let Some((_, offset)) = saved.iter_mut().find(|(id, _)| *id == partition)
-            && *offset > end
-        {
-            *offset = end;
-            high_watermarks::save(vfs, dir, &saved)?;
-        }
-        Ok(())
+        Ok(self.lower(partition, from, epochs)?)
     }
 
     /// Saves `high_watermarks` inside the directory. Then durably raises the stamp, and the positions to them.
@@ -191,7 +207,18 @@ impl Positions {
         dir: &Path,
         high_watermarks: &[(PartitionId, Offset)],
     ) -> Result<(), LogError> {
-        let _turn = self.checkpointing.lock().unpoisoned();
+        let mut truncated = self.truncated.lock().unpoisoned();
+        truncated.retain(|partition| self.table().end(*partition).is_some());
+        // The caller may have read a high watermark just before its log was truncated.
+        let mut within_logs = high_watermarks.to_vec();
+        for (partition, offset) in &mut within_logs {
+            if truncated.contains(partition)
+                && let Some(end) = self.table().end(*partition)
+            {
+                *offset = end.min(*offset);
+            }
+        }
+        let high_watermarks = &within_logs;
         high_watermarks::save(vfs, dir, high_watermarks)?;
         if self.writer().is_none() {
             self.table().checkpoint_in_memory(high_watermarks);

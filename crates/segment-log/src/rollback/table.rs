@@ -153,6 +153,14 @@ impl Table {
         }
     }
 
+    /// The end of a log that this store has opened.
+    pub(super) fn end(&self, partition: PartitionId) -> Option<Offset> {
+        match self.entries.get(&partition) {
+            Some(entry) => entry.end,
+            None => self.idle.get(&partition).map(|idle| idle.offset),
+        }
+    }
+
     pub(super) fn observe(&mut self, partition: PartitionId, end: Offset, epochs: &EpochTable) {
         if self
             .idle

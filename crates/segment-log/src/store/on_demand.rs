@@ -22,6 +22,7 @@ use rivven_core_types::{
     ReplicaLog, ScrubOutcome, ScrubTicket, TimestampedOffset, TrimJob, UnixMillis,
 };
 
+use crate::rollback::Truncation;
 use crate::disk::errors::classify_retryable;
 use crate::log::SegmentLog;
 use crate::log::creation::InitialState;
@@ -203,34 +204,33 @@ impl LogOnDemand {
         changed
     }
 
-    /// Like [`Self::change`], for a change that removes the records at `from` and above, if any.
+    /// Like [`Self::change`], for a change that removes the records at `from` and above, if any. The log then ends at
+    /// `end`.
     fn truncate<T>(
         &mut self,
         from: Offset,
+        end: Offset,
         change: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
         let store = self.store.clone();
-        let lower = |log: &SegmentLog, end: Offset| {
-            let lowered = store.positions().lower(log.partition(), end, log.epochs());
-            lowered.map_err(|error| classify_retryable(error.into()))
-        };
+        let positions = store.positions();
+        let partition = self.partition;
         self.change(|log| {
-            lower(log, from.min(log.log_end()))?;
+            let truncation = Truncation {
+                partition,
+                from: from.min(log.log_end()),
+                end,
+            };
+            positions
+                .prepare_truncation(store.vfs(), store.dir(), truncation, log.epochs())
+                .map_err(classify_retryable)?;
             let changed = change(log)?;
             // The log is cut at a batch boundary, which may lie below `from`.
-            lower(log, log.log_end())?;
+            positions
+                .lower(partition, log.log_end(), log.epochs())
+                .map_err(|error| classify_retryable(error.into()))?;
             Ok(changed)
         })
-    }
-
-    /// Call it before the log end goes back to `end`.
-    fn lower_checkpoint(&self, end: Offset) -> Result<(), LogError> {
-        let store = &self.store;
-        let lowered =
-            store
-                .positions()
-                .lower_checkpoint(store.vfs(), store.dir(), self.partition, end);
-        lowered.map_err(classify_retryable)
     }
 
     fn unload_if_idle(&mut self) {
@@ -415,8 +415,7 @@ impl ReplicaLog for LogOnDemand {
             let _any = self.epochs.truncate(end);
             return Ok(Offset::ZERO);
         }
-        self.lower_checkpoint(end)?;
-        self.truncate(end, |log| log.truncate_to(end))
+        self.truncate(end, end, |log| log.truncate_to(end))
     }
 
     fn reset_to(&mut self, start: Offset) -> Result<(), LogError> {
@@ -424,8 +423,8 @@ impl ReplicaLog for LogOnDemand {
             self.epochs = EpochTable::default();
             return Ok(());
         }
-        self.lower_checkpoint(start)?;
-        self.truncate(self.log_start().min(start), |log| log.reset_to(start))
+        let from = self.log_start().min(start);
+        self.truncate(from, start, |log| log.reset_to(start))
     }
 
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError> {
@@ -603,7 +602,7 @@ impl ReplicaLog for LogOnDemand {
 
     fn reset_for_copy(&mut self, start: Offset, horizon: Offset) -> Result<(), LogError> {
         let from = self.log_start().min(start);
-        self.truncate(from, |log| log.reset_for_copy(start, horizon))
+        self.truncate(from, start, |log| log.reset_for_copy(start, horizon))
     }
 
     fn resume(&mut self) -> Result<(), LogError> {

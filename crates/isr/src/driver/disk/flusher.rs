@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use rivven_core_types::{
-    FlushJob as Work, FlushTicket, LogStore, Offset, PartitionId, SharedIoExecutor,
-};
-use tokio::sync::{mpsc, oneshot};
+use rivven_core_types::{FlushJob as Work, FlushTicket, LogStore, PartitionId, SharedIoExecutor};
+use tokio::sync::mpsc;
 
+use super::checkpoints::Checkpoints;
 use super::sync_pool::SyncPool;
 use super::watchdog::FlushGuard;
 use crate::driver::api::load::SyncTimer;
@@ -19,8 +18,6 @@ const MAX_GROUP: usize = 1024;
 /// If at least this many logs need individual syncs, the store first writes back all its dirty pages
 /// in one call.
 const WRITE_BACK_JOBS: usize = 16;
-
-type HighWatermarks = Vec<(PartitionId, Offset)>;
 
 /// A flush to run.
 #[derive(Debug)]
@@ -55,12 +52,11 @@ pub(crate) enum FlushWork {
     Flush(Vec<FlushJob>),
     /// Save the high watermarks if any has changed, and sync the files of logs whose latest appends
     /// are durable only in the store's shared journal.
-    Checkpoint {
-        high_watermarks: Option<HighWatermarks>,
-    },
+    Checkpoint,
     /// Save the last checkpoint and end. The logs are no longer written.
     Stop {
-        high_watermarks: Option<HighWatermarks>,
+        /// Whether the logs were opened. Otherwise a checkpoint would replace a more complete one.
+        has_opened_logs: bool,
         /// Whether all logs are flushed, so that a clean shutdown is recorded.
         is_clean: bool,
     },
@@ -70,6 +66,7 @@ pub(crate) enum FlushWork {
 #[derive(Clone)]
 pub(crate) struct Flusher {
     pub(crate) logs: Arc<dyn LogStore>,
+    pub(crate) checkpoints: Arc<Checkpoints>,
     /// Runs background work.
     pub(crate) disk: SharedIoExecutor,
     pub(crate) shards: Arc<[mpsc::WeakSender<Command>]>,
@@ -83,26 +80,25 @@ pub(crate) struct Flusher {
 pub(crate) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) {
     let pool = Arc::new(SyncPool::new(Arc::clone(&flusher.disk)));
     let mut group = Vec::new();
-    let mut checkpoints = Checkpoints::default();
     while queue.recv_many(&mut group, MAX_GROUP).await > 0 {
         let mut jobs = Vec::new();
         for work in group.drain(..) {
             match work {
                 FlushWork::Flush(more) => jobs.extend(more),
-                FlushWork::Checkpoint { high_watermarks } => {
+                FlushWork::Checkpoint => {
                     pool.release_idle();
                     flusher.flush(&pool, &mut jobs).await;
-                    checkpoints.begin(&flusher, &pool, high_watermarks).await;
+                    flusher.begin_checkpoint(&pool).await;
                     maintain_journal(&flusher.logs, &flusher.disk, true);
                 }
                 FlushWork::Stop {
-                    high_watermarks,
+                    has_opened_logs,
                     is_clean,
                 } => {
                     flusher.flush(&pool, &mut jobs).await;
                     pool.drain().await;
-                    if let Some(offsets) = high_watermarks.or(checkpoints.into_unsaved().await) {
-                        checkpoint(&*flusher.logs, &offsets);
+                    if has_opened_logs {
+                        flusher.checkpoints.save(&*flusher.logs);
                     }
                     if is_clean && let Err(error) = flusher.logs.mark_stopped() {
                         tracing::warn!(%error, "cannot record the clean shutdown");
@@ -115,45 +111,16 @@ pub(crate) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) 
     }
 }
 
-/// Saves the high watermarks in the background, one set at a time.
-#[derive(Default)]
-struct Checkpoints {
-    /// The save in progress. It sends its offsets back if it fails.
-    saving: Option<oneshot::Receiver<HighWatermarks>>,
-    unsaved: Option<HighWatermarks>,
-}
-
-impl Checkpoints {
-    async fn begin(&mut self, flusher: &Flusher, pool: &SyncPool, newer: Option<HighWatermarks>) {
-        self.unsaved = newer.or_else(|| self.unsaved.take());
-        let failed = match self.saving.as_mut().map(oneshot::Receiver::try_recv) {
-            Some(Err(oneshot::error::TryRecvError::Empty)) => return,
-            ended => ended.and_then(Result::ok),
-        };
-        self.saving = None;
-        let Some(offsets) = self.unsaved.take().or(failed) else {
-            return;
-        };
-        let ((back, saving), logs) = (oneshot::channel(), Arc::clone(&flusher.logs));
-        self.saving = Some(saving);
-        let save = async move {
-            if !checkpoint(&*logs, &offsets) {
-                let _stopped = back.send(offsets);
-            }
-        };
-        pool.submit(false, Box::pin(save)).await;
-    }
-
-    /// Waits for the save in progress.
-    async fn into_unsaved(self) -> Option<HighWatermarks> {
-        match self.saving {
-            Some(saving) => self.unsaved.or(saving.await.ok()),
-            None => self.unsaved,
+impl Flusher {
+    /// Saves the high watermarks in the background.
+    async fn begin_checkpoint(&self, pool: &SyncPool) {
+        if self.checkpoints.is_due() {
+            let flusher = self.clone();
+            let save = async move { flusher.checkpoints.save(&*flusher.logs) };
+            pool.submit(false, Box::pin(save)).await;
         }
     }
-}
 
-impl Flusher {
     /// Starts the queued flushes.
     async fn flush(&self, pool: &Arc<SyncPool>, jobs: &mut Vec<FlushJob>) {
         if jobs.is_empty() {
@@ -249,15 +216,4 @@ fn maintain_journal(logs: &Arc<dyn LogStore>, disk: &SharedIoExecutor, early: bo
         }
     };
     disk.spawn("isr-journal", Box::pin(work));
-}
-
-/// Saves the high watermarks, and returns whether it succeeded.
-fn checkpoint(logs: &dyn LogStore, high_watermarks: &[(PartitionId, Offset)]) -> bool {
-    let saved = logs.save_checkpoint(high_watermarks);
-    if let Err(error) = &saved {
-        // The checkpoint is only a hint. Without it, a new leader's high watermark starts lower and
-        // catches up.
-        tracing::warn!(%error, "the high-watermark checkpoint was not saved");
-    }
-    saved.is_ok()
 }

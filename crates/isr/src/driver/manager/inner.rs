@@ -5,9 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
 use rivven_core_types::transaction::TransactionAuthority;
-use rivven_core_types::{
-    BrokerId, Clock, LogStore, Offset, PartitionId, PeerRpc, SharedIoExecutor, Unpoisoned,
-};
+use rivven_core_types::{BrokerId, Clock, LogStore, PeerRpc, SharedIoExecutor, Unpoisoned};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
@@ -20,6 +18,7 @@ use crate::config::ReplicationConfig;
 use crate::driver::api::cleaner::Cleanup;
 use crate::driver::api::{ReplicationPorts, events};
 use crate::driver::command::Command;
+use crate::driver::disk::checkpoints::Checkpoints;
 use crate::driver::disk::flusher::{self, FlushWork, Flusher};
 use crate::driver::disk::free_space::FreeSpace;
 use crate::driver::disk::watchdog::{Flushes, Watchdog};
@@ -122,6 +121,7 @@ impl Inner {
         let (alter_tx, alter_rx) = mpsc::channel(ALTER_QUEUE);
         let (question_tx, question_rx) = mpsc::channel(QUESTION_QUEUE);
         let statuses = StatusTable::default();
+        let checkpoints = Arc::new(Checkpoints::new(Arc::clone(&statuses)));
         let signals = SignalTable::default();
         let contact_until = Arc::new(AtomicU64::new(0));
         let throttles = Arc::new(Throttles::new(&config));
@@ -147,6 +147,7 @@ impl Inner {
                 alters: alter_tx.clone(),
                 questions: question_tx.clone(),
                 statuses: Arc::clone(&statuses),
+                checkpoints: Arc::clone(&checkpoints),
                 signals: Arc::clone(&signals),
                 contact_until: Arc::clone(&contact_until),
                 throttles: Arc::clone(&throttles),
@@ -174,6 +175,7 @@ impl Inner {
         };
         let flusher = Flusher {
             logs: Arc::clone(&ports.logs),
+            checkpoints,
             disk: Arc::clone(&ports.disk),
             shards: weak().into(),
         };
@@ -238,11 +240,9 @@ impl Inner {
         self.statuses.read().unpoisoned()
     }
 
-    /// The high watermarks to save, if any has changed. The outer `None` means that the logs are not
-    /// open yet, so a checkpoint would replace a more complete one.
-    pub(super) fn changed_high_watermarks(&self) -> Option<Option<Vec<(PartitionId, Offset)>>> {
-        let is_open = self.applied.load(Ordering::Acquire);
-        is_open.then(|| self.published().take_high_watermarks())
+    /// Until then, a checkpoint would replace a more complete one.
+    pub(super) fn has_opened_logs(&self) -> bool {
+        self.applied.load(Ordering::Acquire)
     }
 
     /// Stops the fetch loops of all leaders except those in `keep`.

@@ -39,13 +39,12 @@ impl ReplicationManager {
         // The flusher still has the store, so it is not dropped on the caller's thread.
         inner.release_logs();
         inner.network.shutdown().await;
-        // Reserve first, so that a cancellation does not lose the changed high watermarks.
-        if let Ok(permit) = inner.flusher.reserve().await {
-            permit.send(FlushWork::Stop {
-                high_watermarks: inner.changed_high_watermarks().flatten(),
-                is_clean: self.failed_logs().is_empty(),
-            });
-        }
+        let stop = FlushWork::Stop {
+            has_opened_logs: inner.has_opened_logs(),
+            is_clean: self.failed_logs().is_empty(),
+        };
+        // An error means that the flusher has already stopped.
+        let _ended = inner.flusher.send(stop).await;
         inner.tasks.ended().await;
         for mailbox in &inner.mailboxes {
             mailbox.events.close();

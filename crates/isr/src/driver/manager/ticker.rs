@@ -86,12 +86,9 @@ pub(super) async fn run(manager: Weak<Inner>, ticker: Arc<Ticker>) {
         let due = *next_checkpoint.get_or_insert(now + inner.config.checkpoint_interval);
         if now >= due {
             next_checkpoint = Some(now + inner.config.checkpoint_interval);
-            // Reserve the queue slot first, so that a full queue does not lose the changed high
-            // watermarks.
-            if let Ok(permit) = inner.flusher.try_reserve()
-                && let Some(high_watermarks) = inner.changed_high_watermarks()
-            {
-                permit.send(FlushWork::Checkpoint { high_watermarks });
+            if inner.has_opened_logs() {
+                // If the queue is full, the next checkpoint saves these changes too.
+                let _full = inner.flusher.try_send(FlushWork::Checkpoint);
             }
         }
         let max_pause = MAX_PAUSE

@@ -18,6 +18,7 @@ use crate::driver::api::demotions::Demotions;
 use crate::driver::api::events::EventQueue;
 use crate::driver::api::load::Meter;
 use crate::driver::command::{Command, Question, shard_of};
+use crate::driver::disk::checkpoints::Checkpoints;
 use crate::driver::disk::flusher::FlushWork;
 use crate::driver::disk::watchdog::{Flushes, Progress};
 use crate::driver::fetch::throttle::Throttles;
@@ -75,6 +76,7 @@ pub(crate) struct ShardContext {
     pub(crate) alters: mpsc::Sender<AlterPartitionProposal>,
     pub(crate) questions: mpsc::Sender<Question>,
     pub(crate) statuses: StatusTable,
+    pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) signals: SignalTable,
     /// When the controller session expires, in nanoseconds since the clock's origin.
     pub(crate) contact_until: Arc<AtomicU64>,

@@ -97,6 +97,15 @@ impl Published {
         self.failed.clone().into_iter().collect()
     }
 
+    pub(crate) fn is_unsaved(&self) -> bool {
+        self.has_changed.load(Ordering::Relaxed)
+    }
+
+    /// Lets [`Self::take_high_watermarks`] return them again.
+    pub(crate) fn mark_unsaved(&self) {
+        self.has_changed.store(true, Ordering::Relaxed);
+    }
+
     /// The high watermarks above 0; `None` if none has changed since the last call.
     pub(crate) fn take_high_watermarks(&self) -> Option<Vec<(PartitionId, Offset)>> {
         self.has_changed.swap(false, Ordering::Relaxed).then(|| {

@@ -15,6 +15,7 @@ use super::{Shard, fetch_response, metadata};
 use crate::config::ReplicationConfig;
 use crate::core::{ClusterView, FetchPosition, FetchReply, ReplicaFetched};
 use crate::driver::command::{ShardUpdate, Wanted};
+use crate::driver::disk::checkpoints::Checkpoints;
 use crate::driver::fetch::throttle::Throttles;
 use crate::driver::tests::support::{batch, epoch_of};
 use crate::mem_log::MemLogStore;
@@ -62,6 +63,7 @@ fn context(logs: Arc<dyn LogStore>, config: &ReplicationConfig) -> ShardContext 
     // No test here waits for a flush or for the controller.
     let (flusher, _) = mpsc::channel(1);
     let (alters, _) = mpsc::channel(1);
+    let statuses = Arc::default();
     ShardContext {
         index: 0,
         count: 1,
@@ -75,7 +77,8 @@ fn context(logs: Arc<dyn LogStore>, config: &ReplicationConfig) -> ShardContext 
         flushes: Arc::default(),
         alters,
         questions: mpsc::channel(1).0,
-        statuses: Arc::default(),
+        checkpoints: Arc::new(Checkpoints::new(Arc::clone(&statuses))),
+        statuses,
         signals: Arc::default(),
         contact_until: Arc::new(AtomicU64::new(u64::MAX)),
         throttles: Arc::new(Throttles::new(config)),

@@ -299,7 +299,8 @@ fn the_files_of_the_previous_release_are_converted_once() {
 
 #[test]
 fn records_that_replace_committed_ones_do_not_inherit_their_high_watermark() {
-    for end in [o(1), o(0)] {
+    // A late save has read its high watermarks before the truncation.
+    for (end, saves_late) in [(o(1), false), (o(1), true), (o(0), false), (o(0), true)] {
         let vfs = MemVfs::new();
         let before = store(&vfs);
         before.remember_stored().unwrap();
@@ -313,13 +314,15 @@ fn records_that_replace_committed_ones_do_not_inherit_their_high_watermark() {
         };
         write(&mut *log, e(1));
         let other = (PartitionId::new(partition().topic, 999), o(7));
-        before
-            .save_checkpoint(&[(partition(), o(3)), other])
-            .unwrap();
+        let committed = [(partition(), o(3)), other];
+        before.save_checkpoint(&committed).unwrap();
         if end == o(0) {
             log.reset_to(end).unwrap();
         } else {
             log.truncate_to(end).unwrap();
+        }
+        if saves_late {
+            before.save_checkpoint(&committed).unwrap();
         }
         write(&mut *log, e(2));
         let after = store(&vfs.restart_process());

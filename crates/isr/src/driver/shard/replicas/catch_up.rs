@@ -26,6 +26,10 @@ impl Offsets {
             log_end: log.log_end(),
         }
     }
+
+    pub(super) fn commits_beyond(self, offset: Offset) -> bool {
+        self.high_watermark > offset
+    }
 }
 
 pub(super) fn record(store: &dyn LogStore, me: BrokerId, replica: &mut Replica, before: Offsets) {

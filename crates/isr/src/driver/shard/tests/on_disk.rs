@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use rivven_core_types::test_util::MemVfs;
-use rivven_core_types::{LogConfig, ReplicaLog};
+use rivven_core_types::{LogConfig, LogError, OpenedLog, ReplicaLog};
 use rivven_segment_log::{SegmentLogConfig, SegmentLogStore};
 
 use super::*;
@@ -282,4 +282,81 @@ fn the_first_commit_after_a_truncation_reveals_a_copy_with_the_truncated_records
         store.unwrap().committed_offsets().unwrap()[&partition(0)],
         Offset::MAX
     );
+}
+
+/// A store whose checkpoint is slow: it tells that it has begun, and lets the shard go first.
+struct SlowCheckpoint {
+    logs: Arc<dyn LogStore>,
+    has_begun: std::sync::mpsc::Sender<()>,
+    shard_is_done: Mutex<std::sync::mpsc::Receiver<()>>,
+}
+
+impl LogStore for SlowCheckpoint {
+    fn open(&self, partition: PartitionId) -> Result<OpenedLog, LogError> {
+        self.logs.open(partition)
+    }
+
+    fn acknowledge_cut(&self, partition: PartitionId) -> Result<(), LogError> {
+        self.logs.acknowledge_cut(partition)
+    }
+
+    fn mark_running(&self) -> Result<(), LogError> {
+        self.logs.mark_running()
+    }
+
+    fn mark_stopped(&self) -> Result<(), LogError> {
+        self.logs.mark_stopped()
+    }
+
+    fn remove(&self, partition: PartitionId) -> Result<(), LogError> {
+        self.logs.remove(partition)
+    }
+
+    fn list(&self) -> Result<Vec<PartitionId>, LogError> {
+        self.logs.list()
+    }
+
+    fn load_checkpoint(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
+        self.logs.load_checkpoint()
+    }
+
+    fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError> {
+        self.has_begun.send(()).unwrap();
+        // A correct shard waits for this save, so the time runs out.
+        let shard_is_done = self.shard_is_done.lock().unwrap();
+        let _timed_out = shard_is_done.recv_timeout(Duration::from_millis(200));
+        self.logs.save_checkpoint(high_watermarks)
+    }
+}
+
+#[test]
+fn a_save_in_progress_does_not_commit_the_records_that_replace_committed_ones() {
+    let mut node = Node::following(1);
+    let logs = Arc::clone(&node.shard.replicas.context().logs);
+    let checkpoints = Arc::clone(&node.shard.replicas.context().checkpoints);
+    let (has_begun, begun) = std::sync::mpsc::channel();
+    let (done, shard_is_done) = std::sync::mpsc::channel();
+    let slow = SlowCheckpoint {
+        logs: Arc::clone(&logs),
+        has_begun,
+        shard_is_done: Mutex::new(shard_is_done),
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| checkpoints.save(&slow));
+        begun.recv().unwrap();
+        let replicas = &mut node.shard.replicas;
+        let rewound = replicas.drive(partition(0), |core, log, _, _, out| {
+            assert_eq!(core.high_watermark(), at(2));
+            core.rewind(at(1), log, out)
+        });
+        rewound.unwrap().unwrap();
+        let replacement = batch("y").restamped(at(1), LeaderEpoch::new(0));
+        node.log(0).append_replicated_batches(&[replacement]).unwrap();
+        done.send(()).unwrap();
+    });
+    assert_eq!(logs.load_checkpoint().unwrap(), [(partition(0), at(1))]);
+
+    node.respond(0, records(2, 0));
+    checkpoints.save(&*logs);
+    assert_eq!(logs.load_checkpoint().unwrap(), [(partition(0), at(2))]);
 }

@@ -1,0 +1,51 @@
+//! Saves the published high watermarks in the log store.
+
+use std::sync::Mutex;
+
+use rivven_core_types::{LogStore, Unpoisoned as _};
+
+use crate::driver::shard::published::StatusTable;
+
+/// The saves of one manager's high watermarks, one at a time.
+///
+/// An unclean election or a mirror's resync truncates committed records. No older high watermark may be saved once other
+/// records have their offsets: after a crash, those would count as committed.
+#[derive(Debug, Default)]
+pub(crate) struct Checkpoints {
+    statuses: StatusTable,
+    /// Held from the reading of the high watermarks until they are saved.
+    saving: Mutex<()>,
+}
+
+impl Checkpoints {
+    pub(crate) const fn new(statuses: StatusTable) -> Self {
+        Self {
+            statuses,
+            saving: Mutex::new(()),
+        }
+    }
+
+    /// Whether a high watermark has changed since the last save, and no save is in progress.
+    pub(super) fn is_due(&self) -> bool {
+        self.saving.try_lock().is_ok() && self.statuses.read().unpoisoned().is_unsaved()
+    }
+
+    /// Saves the high watermarks if any has changed. It blocks on the disk.
+    pub(crate) fn save(&self, logs: &dyn LogStore) {
+        let _turn = self.saving.lock().unpoisoned();
+        let Some(high_watermarks) = self.statuses.read().unpoisoned().take_high_watermarks() else {
+            return;
+        };
+        if let Err(error) = logs.save_checkpoint(&high_watermarks) {
+            // The checkpoint is only a hint. Without it, a new leader's high watermark starts lower and
+            // catches up.
+            tracing::warn!(%error, "the high-watermark checkpoint was not saved");
+            self.statuses.read().unpoisoned().mark_unsaved();
+        }
+    }
+
+    /// Blocks until no save has high watermarks that are older than the published ones.
+    pub(crate) fn wait_for_older(&self) {
+        drop(self.saving.lock().unpoisoned());
+    }
+}
