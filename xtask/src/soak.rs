@@ -31,11 +31,12 @@ pub(crate) const COMMAND: Command = Command {
         except that dist, platforms, semver and consumers are then skipped.\n               \
         A part that is named alone gets all N minutes after its build, and finishes its last step\n  \
         --seed N     First seed of the random parts (default: drawn and printed)\n  \
-        --resume     Runs only the parts that have not passed on the present files, each with its standard amount\n  \
-        --status     Prints each part's results on the present files, and fails unless all have passed\n  \
+        --resume     Runs only the parts that have not passed on the present files, and only the seeds that they lack\n  \
+        --status     Prints each part's result on the present files, and fails unless all have passed\n  \
         --list       Describes the parts\n\n\
         A simulator seed that fails is added to tests/regression-seeds.txt, and a fuzzer input to\n\
-        tests/fuzz-corpus. The gate runs both.",
+        tests/fuzz-corpus. The gate runs both. Each result goes into tests/soak-results.txt; commit that file\n\
+        to resume the run in another clone.",
     passes_on: false,
     run,
 };

@@ -1,120 +1,166 @@
-//! Remembers each part's results together with the code that it ran on.
+//! Remembers each part's result together with the code that it ran on.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+mod digest;
+mod record;
+
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
 
+use self::digest::Files;
+use self::record::{Run, Runs, Verdict};
 use super::Options;
 use super::parts::Part;
+use crate::Failure;
 use crate::process::output;
 use crate::report::Report;
-use crate::{Failure, files};
 
-/// The parts that a change to the docs alone invalidates.
-const READ_DOCS: [&str; 6] = [
-    "compat",
-    "consumers",
-    "dist",
-    "end-to-end",
-    "manual",
-    "properties",
-];
 /// The parts that `--minutes` shortens without reporting skipped steps.
-const SHORTENED: [&str; 13] = [
-    "buckets",
+const SHORTENED: [&str; 6] = [
     "chaos",
     "demo",
     "endurance",
     "everything",
     "fuzz",
-    "healing",
-    "mirrors",
-    "mixes",
     "planted",
-    "restores",
-    "seeds",
-    "transactions",
 ];
-const PASSED: &str = "passed";
-const PARTIAL: &str = "partial";
-const FAILED: &str = "FAILED";
 
-/// The results for the files that a checkout has at one moment, committed or not.
+/// The results, and the files that a checkout has at one moment.
 pub(super) struct Results {
-    folder: PathBuf,
-    /// Digests of the files. They only need to be stable for one toolchain.
-    code: u64,
-    code_and_docs: u64,
+    files: Files,
+    runs: Runs,
 }
 
 impl Results {
     pub(super) fn of(root: &Path) -> Result<Self, Failure> {
-        let mut git = Process::new("git");
-        git.current_dir(root).args([
-            "ls-files",
-            "-z",
-            "--cached",
-            "--others",
-            "--exclude-standard",
-        ]);
-        let listed = output(&mut git)?;
-        let mut paths = Vec::from_iter(
-            listed
-                .split('\0')
-                .map(Path::new)
-                .filter(|it| root.join(it).is_file()),
-        );
-        paths.sort_unstable();
-        let mut code = DefaultHasher::new();
-        let mut all = DefaultHasher::new();
-        for path in paths {
-            let file = (path, files::read_bytes(&root.join(path))?);
-            file.hash(&mut all);
-            if !path.starts_with("docs") && path.extension().is_none_or(|it| it != "md") {
-                file.hash(&mut code);
-            }
-        }
         Ok(Self {
-            folder: root.join("target/soak-results"),
-            code: code.finish(),
-            code_and_docs: all.finish(),
+            files: Files::of(root)?,
+            runs: record::read(root)?,
         })
     }
 
-    /// It has a line for each run.
-    fn file(&self, part: &Part) -> PathBuf {
-        let digest = if READ_DOCS.contains(&part.name) {
-            self.code_and_docs
-        } else {
-            self.code
-        };
-        self.folder.join(format!("{}-{digest:016x}", part.name))
-    }
-
-    fn runs(&self, part: &Part) -> String {
-        files::read(&self.file(part)).unwrap_or_default()
+    /// The result on the present files.
+    fn verdict(&self, part: &str) -> Option<&Verdict> {
+        let run = self.runs.get(part)?;
+        (run.digest == self.files.digest(part)).then_some(&run.verdict)
     }
 
     /// Whether a whole run has passed, and none has failed since.
     pub(super) fn has_passed(&self, part: &Part) -> bool {
-        self.runs(part)
-            .lines()
-            .rfind(|run| !run.starts_with(PARTIAL))
-            .is_some_and(|run| run.starts_with(PASSED))
+        self.verdict(part.name) == Some(&Verdict::Passed)
+    }
+
+    fn describe(&self, part: &str) -> String {
+        match (self.verdict(part), self.runs.get(part)) {
+            (Some(verdict), _) => verdict.to_string(),
+            (None, Some(run)) => format!(
+                "not run; on other files, at {}: {}",
+                run.commit, run.verdict
+            ),
+            (None, None) => "not run".to_owned(),
+        }
     }
 
     pub(super) fn print(&self, parts: &[&Part]) -> Report {
         let mut report = Report::new("soak");
         for part in parts {
-            let runs = Vec::from_iter(self.runs(part).lines()).join("; ");
-            println!(
-                "{:<12} {}",
-                part.name,
-                if runs.is_empty() { "not run" } else { &runs }
-            );
+            println!("{:<12} {}", part.name, self.describe(part.name));
             report.check(part.name, self.has_passed(part));
         }
         report
+    }
+}
+
+/// Records the results of one run of a part, for the files that the checkout had at its start.
+pub(super) struct Recorder {
+    root: PathBuf,
+    part: &'static str,
+    digest: String,
+    commit: String,
+}
+
+impl Recorder {
+    /// Fails if git cannot list the checkout.
+    pub(super) fn start(root: &Path, part: &'static str) -> Result<Self, Failure> {
+        let mut head = Process::new("git");
+        head.current_dir(root)
+            .args(["rev-parse", "--short=8", "HEAD"]);
+        Ok(Self {
+            root: root.to_owned(),
+            part,
+            digest: Files::of(root)?.digest(part),
+            commit: output(&mut head)?.trim().to_owned(),
+        })
+    }
+
+    fn have_files_changed(&self) -> Result<bool, Failure> {
+        Ok(Files::of(&self.root)?.digest(self.part) != self.digest)
+    }
+
+    /// `decide` gets the result so far on the same files, and returns the new one.
+    fn record(&self, decide: impl FnOnce(Option<Verdict>) -> Verdict) -> Result<(), Failure> {
+        record::update(&self.root, |runs| {
+            let before = runs.remove(self.part);
+            let same_files = before.filter(|run| run.digest == self.digest);
+            let run = Run {
+                digest: self.digest.clone(),
+                commit: self.commit.clone(),
+                verdict: decide(same_files.map(|run| run.verdict)),
+            };
+            runs.insert(self.part.to_owned(), run);
+        })
+    }
+
+    /// The seeds that earlier runs on the same files have counted, if the part needs more.
+    pub(super) fn clean_seeds(&self) -> Result<u64, Failure> {
+        match record::read(&self.root)?.remove(self.part) {
+            Some(Run {
+                digest,
+                verdict: Verdict::Seeds(count),
+                ..
+            }) if digest == self.digest => Ok(count),
+            _ => Ok(0),
+        }
+    }
+
+    /// Counts clean seeds at once, so that a run which is stopped keeps them. The part passes with `needed` in all.
+    pub(super) fn add_seeds(&self, count: u64, needed: u64) -> Result<(), Failure> {
+        if self.have_files_changed()? {
+            return Ok(());
+        }
+        self.record(|before| {
+            let total = match before {
+                Some(Verdict::Passed) => needed,
+                Some(Verdict::Seeds(earlier)) => earlier + count,
+                _ => count,
+            };
+            if total < needed {
+                Verdict::Seeds(total)
+            } else {
+                Verdict::Passed
+            }
+        })
+    }
+
+    fn finish(&self, options: Options, outcome: Option<&Report>) -> Result<(), Failure> {
+        let Some(report) = outcome.filter(|report| report.is_ok()) else {
+            return self.record(|_| Verdict::Failed);
+        };
+        let reason = if self.have_files_changed()? {
+            "the files changed meanwhile".to_owned()
+        } else if super::seeds::are_counted(self.part) {
+            return Ok(());
+        } else if options.minutes.is_some() && SHORTENED.contains(&self.part) {
+            "within a time limit".to_owned()
+        } else if !report.skipped.is_empty() {
+            format!("without {}", report.skipped.join("; "))
+        } else {
+            return self.record(|_| Verdict::Passed);
+        };
+        // A run that does not count neither hides a failure nor undoes a success.
+        self.record(|before| match before {
+            None | Some(Verdict::Partial(_)) => Verdict::Partial(reason),
+            Some(earlier) => earlier,
+        })
     }
 }
 
@@ -125,50 +171,47 @@ pub(super) fn run(
     options: Options,
     work: impl FnOnce() -> Result<Report, Failure>,
 ) -> Result<Report, Failure> {
-    let Ok(before) = Results::of(root) else {
+    let Ok(recorder) = Recorder::start(root, part.name) else {
         println!("soak: git cannot list this checkout, so the result is not recorded");
         return work();
     };
     let outcome = work();
-    let has_changed = Results::of(root)?.file(part) != before.file(part);
-    let is_shortened = options.minutes.is_some() && SHORTENED.contains(&part.name);
-    let verdict = match outcome.as_ref().ok().filter(|report| report.is_ok()) {
-        None => FAILED.to_owned(),
-        Some(_) if has_changed => format!("{PARTIAL}, since the files changed meanwhile"),
-        Some(_) if is_shortened => format!("{PARTIAL}, within a time limit"),
-        Some(report) if !report.skipped.is_empty() => {
-            format!("{PARTIAL}, without {:?}", report.skipped)
-        }
-        Some(_) => PASSED.to_owned(),
-    };
-    files::write(
-        &before.file(part),
-        &format!("{}{verdict} (seed {})\n", before.runs(part), options.seed),
-    )?;
+    recorder.finish(options, outcome.as_ref().ok())?;
     outcome
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::files;
     use crate::soak::part;
+
+    fn git(folder: &Path, arguments: &str) {
+        let mut git = Process::new("git");
+        git.args(["-c", "user.name=test", "-c", "user.email=test@localhost"]);
+        git.args(["-c", "commit.gpgsign=false"]);
+        output(git.current_dir(folder).args(arguments.split(' '))).unwrap();
+    }
+
+    fn checkout(name: &str) -> PathBuf {
+        let root = std::env::temp_dir().join(format!("xtask-{name}-{}", std::process::id()));
+        files::write(&root.join(".gitignore"), "clone").unwrap();
+        git(&root, "init -q");
+        git(&root, "add -A");
+        git(&root, "commit -q -m first");
+        root
+    }
 
     #[test]
     fn the_lists_name_parts() {
-        assert!(
-            READ_DOCS
-                .iter()
-                .chain(&SHORTENED)
-                .all(|name| part(name).is_ok())
-        );
+        let lists = [&digest::READ_DOCS[..], &digest::READ_COMPAT, &SHORTENED];
+        assert!(lists.concat().iter().all(|name| part(name).is_ok()));
     }
 
     #[test]
     fn only_a_whole_run_on_the_present_files_counts() {
-        let root = std::env::temp_dir().join(format!("xtask-results-{}", std::process::id()));
+        let root = checkout("results");
         let write = |path, text| files::write(&root.join(path), text).unwrap();
-        write(".gitignore", "target");
-        output(Process::new("git").arg("init").arg(&root)).unwrap();
         let parts = ["fuzz", "manual"].map(|name| part(name).unwrap());
         let passed = || parts.map(|part| Results::of(&root).unwrap().has_passed(part));
         let run_both = |minutes, work: &dyn Fn() -> Report| {
@@ -189,10 +232,15 @@ mod tests {
         assert_eq!(run_both(None, &skip), [true, true]);
         write("README.md", "new");
         assert_eq!(passed(), [true, false]);
+        assert_eq!(run_both(None, &pass), [true, true]);
+        write("tests/compat/runner.py", "new");
+        assert_eq!(passed(), [true, false]);
         assert_eq!(
             run_both(None, &|| Report::single("part", false)),
             [false, false]
         );
+        run_both(None, &skip);
+        assert_eq!(Results::of(&root).unwrap().describe("fuzz"), "FAILED");
 
         assert_eq!(run_both(None, &pass), [true, true]);
         write("lib.rs", "new");
@@ -203,6 +251,47 @@ mod tests {
         });
         write("lib.rs", "new");
         assert_eq!(passed(), [false, false]);
+        std::fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn another_clone_goes_on_with_the_seeds_of_a_run_that_was_stopped() {
+        let root = checkout("seeds");
+        let mixes = part("mixes").unwrap();
+        let stopped = Recorder::start(&root, mixes.name).unwrap();
+        stopped.add_seeds(10, 30).unwrap();
+        git(&root, "add -A");
+        git(&root, "commit -q -m results");
+        git(&root, "clone -q . clone");
+
+        let clone = root.join("clone");
+        let describe = || Results::of(&clone).unwrap().describe(mixes.name);
+        let resumed = Recorder::start(&clone, mixes.name).unwrap();
+        assert_eq!(resumed.clean_seeds().unwrap(), 10);
+        let options = Options {
+            minutes: None,
+            seed: 1,
+        };
+        let short_run = || {
+            resumed.add_seeds(10, 30)?;
+            Ok(Report::single("part", true))
+        };
+        run(&clone, mixes, options, short_run).unwrap();
+        assert_eq!(describe(), "clean seeds so far: 20");
+        resumed.add_seeds(10, 30).unwrap();
+        assert_eq!(describe(), "passed");
+
+        files::write(&clone.join("lib.rs"), "new").unwrap();
+        resumed.add_seeds(10, 30).unwrap();
+        let earlier = format!("not run; on other files, at {}: passed", resumed.commit);
+        assert_eq!(describe(), earlier);
+        let anew = Recorder::start(&clone, mixes.name).unwrap();
+        anew.add_seeds(10, 30).unwrap();
+        assert_eq!(describe(), "clean seeds so far: 10");
+
+        files::write(&clone.join(record::FILE), "<<<<<<< HEAD\n").unwrap();
+        let refusal = Results::of(&clone).err().unwrap().to_string();
+        assert!(refusal.contains("delete the line"), "{refusal}");
         std::fs::remove_dir_all(root).unwrap();
     }
 }
