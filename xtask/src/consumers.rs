@@ -31,10 +31,11 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 /// Users get these through `rivven-node`, whose installation builds them.
-pub(crate) const PARTS_OF_NODE: [&str; 4] = [
+pub(crate) const PARTS_OF_NODE: [&str; 5] = [
     "rivven-cli",
     "rivven-health",
     "rivven-kafka-client",
+    "rivven-mirror-links",
     "rivven-server",
 ];
 /// How long an example may run.

@@ -3,6 +3,7 @@
 //! `docs/decisions/0032-history-and-backups-in-a-bucket.md` has the rules.
 
 mod backup;
+mod calls;
 mod error;
 mod holding;
 mod messages;
@@ -22,12 +23,13 @@ pub use rivven_tiered_log::service::{
 };
 pub use rivven_tiered_log::{BlobError, BlobStore};
 
+use self::calls::Message;
 pub use self::error::BucketError;
 pub(crate) use self::holding::run as watch_holds;
 use self::messages::{Gives, Request};
 use self::ports::Ports;
 use self::shared::{Result, memory, wait_until};
-use crate::errands::{self, Message, OPERATOR_DEADLINE};
+use crate::errands::{self, OPERATOR_DEADLINE};
 use crate::jobs::Job;
 use crate::node::ClusterCoordinator;
 use crate::node::jobs::Runner;
@@ -77,7 +79,7 @@ impl<'a> Bucket<'a> {
         Box::pin(async move {
             match self.0.cluster_state().bucket().ledger() {
                 None => Ok(None),
-                Some(_) => errands::send_to_coordinator(self.0, Request::Status).await?,
+                Some(_) => calls::send_to_coordinator(self.0, Request::Status).await?,
             }
         })
     }
@@ -194,7 +196,7 @@ impl<'a> Bucket<'a> {
         request: impl FnOnce(Gives<T>) -> Request,
     ) -> BoxFuture<'a, Result<T>> {
         let request = request(Gives::default());
-        Box::pin(async move { errands::ask_self(self.0, |_| request, OPERATOR_DEADLINE).await? })
+        Box::pin(async move { calls::ask_self(self.0, |_| request, OPERATOR_DEADLINE).await? })
     }
 }
 

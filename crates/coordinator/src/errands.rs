@@ -1,22 +1,16 @@
 //! The requests of a subject that runs partly on the partitions' leaders and partly on the group coordinator.
 //! A request to this node is served like one to any other.
 
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_consumer_groups::{Committer, Epoch, GroupId, OffsetToCommit, Op, Request, Response};
-use rivven_core_types::{
-    BoxFuture, BrokerId, Reply, RpcError, RpcKind, RpcRequest, RpcResponse, limits,
-};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use rivven_core_types::{BoxFuture, BrokerId, Reply, RpcError, RpcKind, RpcRequest, RpcResponse};
 
 use crate::node::jobs::Runner;
 use crate::node::{ClusterCoordinator, custody};
-use crate::peers::{Codec, Method, Returns};
+use crate::peers::{Codec, Method};
 
-const MAX_BYTES: usize = limits::MAX_RPC_FRAME_BYTES - limits::MAX_RPC_META_BYTES;
 /// The deadline of an operator's request, which may need several calls outside the cluster.
 pub(crate) const OPERATOR_DEADLINE: Duration = Duration::from_secs(25);
 /// How long such a request looks for the group coordinator.
@@ -28,29 +22,11 @@ pub(crate) const OFFSETS_PER_COMMIT: usize = 512;
 pub(crate) type Answer = Result<RpcResponse, RpcError>;
 
 /// The body of a request.
-pub(crate) trait Errand:
-    Clone + Serialize + DeserializeOwned + Send + Sync + 'static
-{
+pub(crate) trait Errand: Clone + Send + Sync + 'static {
     const KIND: RpcKind;
+    const CODEC: Codec<Self>;
 
     fn serve(self, node: ClusterCoordinator) -> BoxFuture<'static, Answer>;
-}
-
-/// A response.
-pub(crate) trait Message: Serialize + DeserializeOwned + Send {}
-
-impl<T: Serialize + DeserializeOwned + Send> Message for T {}
-
-const fn method<E: Errand, A: Message>() -> Method<E, A> {
-    Method::new(
-        E::KIND,
-        Codec::body::<MAX_BYTES>(),
-        Codec::body::<MAX_BYTES>(),
-    )
-}
-
-pub(crate) fn answer<A: Message>(_: Returns<A>, message: &A) -> Answer {
-    (Codec::body::<MAX_BYTES>().encode)(message)
 }
 
 /// Handles a peer's request.
@@ -58,7 +34,7 @@ pub(crate) fn handle<E: Errand>(
     node: ClusterCoordinator,
     request: &RpcRequest,
 ) -> Result<Reply, RpcError> {
-    let errand = method::<E, ()>().read(request)?;
+    let errand = Method::new(E::KIND, E::CODEC, Codec::EMPTY).read(request)?;
     let deadline = request.deadline;
     Ok(Reply::Later(Box::pin(async move {
         serve(&node, errand, deadline).await
@@ -67,7 +43,11 @@ pub(crate) fn handle<E: Errand>(
 
 /// Serves a request on the data runtime, because the caller's may be the one that runs Raft. The work
 /// ends when the caller or the node does.
-async fn serve(node: &ClusterCoordinator, errand: impl Errand, waited: Duration) -> Answer {
+pub(crate) async fn serve(
+    node: &ClusterCoordinator,
+    errand: impl Errand,
+    waited: Duration,
+) -> Answer {
     let (mut reply, response) = tokio::sync::oneshot::channel();
     let serving = errand.serve(custody::unowned(Arc::clone(&node.inner)));
     Runner::data(node).spawn(Box::pin(async move {
@@ -87,42 +67,36 @@ async fn serve(node: &ClusterCoordinator, errand: impl Errand, waited: Duration)
         .unwrap_or(Err(RpcError::Shutdown))
 }
 
-pub(crate) async fn ask_self<E: Errand, A: Message>(
-    node: &ClusterCoordinator,
-    errand: impl FnOnce(Returns<A>) -> E,
-    deadline: Duration,
-) -> Result<A, RpcError> {
-    method::<E, A>().result(&serve(node, errand(PhantomData), deadline).await?)
-}
-
-pub(crate) async fn send<E: Errand, A: Message>(
+/// Sends a request to a broker, which may be this one.
+pub(crate) async fn call<E: Errand, A>(
     node: &ClusterCoordinator,
     to: BrokerId,
-    errand: impl FnOnce(Returns<A>) -> E,
+    errand: E,
+    response: Codec<A>,
     deadline: Duration,
 ) -> Result<A, RpcError> {
+    let method = Method::new(E::KIND, E::CODEC, response);
     let peer = node.cluster_state().broker(to).map(|b| b.info.name.clone());
     let peer = peer.ok_or_else(|| RpcError::Refused(format!("broker {to} is unknown")))?;
     if peer == *node.context().name() {
-        return ask_self(node, errand, deadline).await;
+        return method.result(&serve(node, errand, deadline).await?);
     }
     let rpc = node.context().rpc();
-    method()
-        .call(&*rpc, &peer, &errand(PhantomData), deadline)
-        .await
+    method.call(&*rpc, &peer, &errand, deadline).await
 }
 
-pub(crate) async fn send_to_coordinator<E: Errand, A: Message>(
+/// Like [`call`], to the group coordinator. It retries during an election.
+pub(crate) async fn call_coordinator<E: Errand, A>(
     node: &ClusterCoordinator,
-    errand: impl FnOnce(Returns<A>) -> E,
+    errand: E,
+    response: Codec<A>,
 ) -> Result<A, RpcError> {
-    let errand = errand(PhantomData);
     let began = node.now();
     loop {
         let answer = match node.group_coordinator().await {
             Some(to) => {
                 let left = OPERATOR_DEADLINE.saturating_sub(node.now().since(began));
-                send(node, to, |_| errand.clone(), left).await
+                call(node, to, errand.clone(), response, left).await
             }
             None => Err(RpcError::Refused(
                 "this node knows no group coordinator".to_owned(),
@@ -147,15 +121,13 @@ pub(crate) async fn commit_offsets(
         epoch: Epoch::LEAVE,
     };
     let group = GroupId::new(group).map_err(|error| error.to_string())?;
-    match node
-        .groups()
-        .call(Request::Propose(Op::Commit {
-            group,
-            by,
-            offsets: offsets.to_vec(),
-        }))
-        .await
-    {
+    let offsets = offsets.to_vec();
+    propose_to_groups(node, Op::Commit { group, by, offsets }).await
+}
+
+/// Commits a change to a consumer group, on the group coordinator.
+pub(crate) async fn propose_to_groups(node: &ClusterCoordinator, op: Op) -> Result<(), String> {
+    match node.groups().call(Request::Propose(op)).await {
         Response::Done(result) => result.map_err(|error| error.to_string()),
         other => Err(format!("unexpected answer {other:?}")),
     }

@@ -44,6 +44,14 @@ pub(crate) struct Codec<T> {
     pub(crate) decode: fn(&RpcResponse) -> Result<T>,
 }
 
+impl<T> Clone for Codec<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for Codec<T> {}
+
 impl<T: Serialize + DeserializeOwned> Codec<T> {
     /// In the header.
     pub(crate) const META: Self = Self {

@@ -34,6 +34,8 @@ const EXAMPLE_PARTS: [&str; 3] = [
     "rivven-segment-log",
     "rivven-raft-store",
 ];
+/// Joins the siblings to run mirror links, for the coordinator.
+const LINKS: &str = "rivven-mirror-links";
 const KAFKA_CLIENT: &str = "rivven-kafka-client";
 /// Runs node processes and reads their log files. Benchmarks build it, so it stays small.
 const HARNESS: &str = "rivven-harness";
@@ -50,7 +52,8 @@ fn may_depend_on(package: &str, other: &str) -> Option<bool> {
         AUTH => other == CORE,
         "rivven-metadata" => matches!(other, CORE | AUTH),
         sibling if SIBLINGS.contains(&sibling) => other == CORE,
-        "rivven-coordinator" => other == CORE || sibling,
+        LINKS => other == CORE || sibling,
+        "rivven-coordinator" => other == LINKS || below(LINKS),
         METRICS => sibling || matches!(other, CORE | "rivven-coordinator"),
         "rivven-cluster" => sibling || matches!(other, CORE | METRICS | "rivven-coordinator"),
         "rivven-kafka" => matches!(other, CORE | AUTH | "rivven-coordinator"),

@@ -10,14 +10,15 @@ use rivven_tiered_log::service::Report;
 use serde::{Deserialize, Serialize};
 
 use super::backup::{cut, keys};
+use super::calls::{Message, answer, codec};
 use super::ports::Ports;
 use super::shared::Result;
 use super::{
     BackupCheck, BackupSchedule, BackupSummary, BucketStatus, RestoreOptions, RestorePlan,
 };
 use crate::ClusterCoordinator;
-use crate::errands::{Answer, Errand, Message, answer};
-use crate::peers::Returns;
+use crate::errands::{Answer, Errand};
+use crate::peers::{Codec, Returns};
 
 pub(super) type Gives<T> = Returns<Result<T>>;
 
@@ -53,6 +54,7 @@ pub(super) enum Request {
 
 impl Errand for Request {
     const KIND: RpcKind = RpcKind::BUCKET;
+    const CODEC: Codec<Self> = codec();
 
     fn serve(self, node: ClusterCoordinator) -> BoxFuture<'static, Answer> {
         Box::pin(async move {

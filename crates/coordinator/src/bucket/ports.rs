@@ -21,11 +21,12 @@ use self::logs::NodeLogs;
 use self::metadata::Snapshot;
 use super::backup::state::SavedState;
 use super::backup::{cut, keys};
+use super::calls::{self, Message};
 use super::messages::{Gives, Request};
 use super::shared::{DEADLINE, current, memory, wait_until};
 use super::{BackupSchedule, BackupSummary, BucketError, RestorePlan, restore};
 use crate::ClusterCoordinator;
-use crate::errands::{self, Message, OPERATOR_DEADLINE};
+use crate::errands::OPERATOR_DEADLINE;
 
 pub(super) struct Ports<'a> {
     node: &'a ClusterCoordinator,
@@ -68,7 +69,7 @@ impl<'a> Ports<'a> {
         request: impl FnOnce(Gives<T>) -> Request + Send + 'a,
         deadline: Duration,
     ) -> Call<'_, T> {
-        call(async move { errands::send(self.node, to, request, deadline).await? })
+        call(async move { calls::send(self.node, to, request, deadline).await? })
     }
 }
 

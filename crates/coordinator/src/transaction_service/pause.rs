@@ -6,20 +6,20 @@ use futures_util::future::join_all;
 use rivven_consumer_groups::GroupsState;
 use rivven_share_groups::ShareState;
 use rivven_transactions::ProducerRecord;
-use tokio::sync::RwLockWriteGuard;
+use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::TransactionService;
 use crate::sync::lock;
 
 /// While this lives and the node leads, the logs have the commit markers of exactly those transactions whose
 /// offsets it has.
-pub(crate) struct Pause<'a> {
+pub(crate) struct Pause {
     groups: Arc<GroupsState>,
     shares: Arc<ShareState>,
-    _gate: RwLockWriteGuard<'a, ()>,
+    _gate: OwnedRwLockWriteGuard<()>,
 }
 
-impl Pause<'_> {
+impl Pause {
     /// Lets the markers go on, and returns the groups as they were.
     pub(crate) fn end(self) -> (Arc<GroupsState>, Arc<ShareState>) {
         (self.groups, self.shares)
@@ -28,9 +28,9 @@ impl Pause<'_> {
 
 impl TransactionService {
     /// Holds back the markers of later decisions, and completes the earlier ones. Returns `None` if that fails.
-    pub(crate) async fn pause(&self) -> Option<Pause<'_>> {
+    pub(crate) async fn pause(&self) -> Option<Pause> {
         let (markers, state) = (&self.0.markers, &self.0.state);
-        let _gate = markers.gate.write().await;
+        let _gate = Arc::clone(&markers.gate).write_owned().await;
         self.read().await.ok()?;
         let (groups, transactions, shares) = {
             let _together = lock(&state.publishing);

@@ -22,11 +22,11 @@ use rivven_core_types::{
     ReplicaLog, ScrubOutcome, ScrubTicket, TimestampedOffset, TrimJob, UnixMillis,
 };
 
-use crate::rollback::Truncation;
 use crate::disk::errors::classify_retryable;
 use crate::log::SegmentLog;
 use crate::log::creation::InitialState;
 use crate::log::idle::IdleLog;
+use crate::rollback::Truncation;
 use crate::state_files::epoch_table::EpochTable;
 
 use crate::store::SegmentLogStore;

@@ -11,7 +11,7 @@ const DEFAULT_FILTER: &str = "info,openraft=error";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 /// The crates in the binary that log. This crate logs as `rivven_node`.
-const CRATES: [&str; 23] = [
+const CRATES: [&str; 24] = [
     "rivven_cluster",
     "rivven_consumer_groups",
     "rivven_coordinator",
@@ -19,6 +19,7 @@ const CRATES: [&str; 23] = [
     "rivven_isr",
     "rivven_kafka",
     "rivven_metadata",
+    "rivven_mirror_links",
     "rivven_node",
     "rivven_placement",
     "rivven_raft_store",

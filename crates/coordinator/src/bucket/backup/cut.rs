@@ -16,10 +16,10 @@ use rivven_tiered_log::backup::{Base, Cut, Draft, SavedLog};
 
 use super::state::SavedState;
 use crate::ClusterCoordinator;
+use crate::bucket::calls;
 use crate::bucket::messages::Request;
 use crate::bucket::ports::leading_term;
 use crate::bucket::shared::{Result, current, failed, named, wait_until};
-use crate::errands;
 
 /// The longest time for which one attempt holds back the markers of transactions.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
@@ -128,7 +128,7 @@ pub(super) async fn collect(node: &ClusterCoordinator, state: &ClusterState) -> 
         for part in partitions.chunks(PARTITIONS_PER_CALL) {
             let part = part.to_vec();
             let request = |to| Request::Cut(part, to);
-            asked.push(async move { errands::send(node, leader, request, deadline).await? });
+            asked.push(async move { calls::send(node, leader, request, deadline).await? });
         }
     }
     cuts.extend(try_join_all(asked).await?.into_iter().flatten());

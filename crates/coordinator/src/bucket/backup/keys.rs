@@ -6,10 +6,10 @@ use futures_util::future::join_all;
 
 use crate::ClusterCoordinator;
 use crate::bucket::BackupKey;
+use crate::bucket::calls;
 use crate::bucket::messages::Request;
 use crate::bucket::shared::{DEADLINE, Result, is_upgraded, memory, refused};
 use crate::environment::blocking;
-use crate::errands;
 
 fn own_key(node: &ClusterCoordinator) -> Option<Arc<dyn BackupKey>> {
     memory(node).options()?.key.clone()
@@ -58,7 +58,7 @@ pub(in crate::bucket) async fn compare(node: &ClusterCoordinator) -> Result<bool
     let deadline = node.config().raft.deadline(DEADLINE / 5);
     let mut asked = Vec::new();
     for broker in &others {
-        asked.push(errands::send(
+        asked.push(calls::send(
             node,
             broker.id,
             |to| Request::Key(probe.clone(), to),

@@ -3,11 +3,11 @@
 
 use rivven_core_types::PartitionId;
 use rivven_metadata::{ClusterState, LinkCut};
+use rivven_mirror_links::Moves;
 
 use super::cut::{Moment, collect};
 use crate::ClusterCoordinator;
 use crate::bucket::shared::{Result, current, failed, memory, named, wait_until};
-use crate::mirroring::Moves;
 
 /// How long one attempt waits for a later cut, in intervals.
 const PATIENCE: u32 = 3;

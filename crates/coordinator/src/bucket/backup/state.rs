@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use rivven_core_types::{Bytes, Gather as _, PartitionId, ProducerId, TopicId, wire};
 use rivven_metadata::security::{Acl, QuotaChange, ScramCredential};
 use rivven_metadata::{ClusterState, ConfigResource, Configs};
+use rivven_mirror_links::Moves;
 use rivven_share_groups::Progress;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,6 @@ use crate::bucket::ports::Ports;
 use crate::bucket::shared::{Result, failed, refused};
 use crate::bucket::{BackupSchedule, BackupSummary};
 use crate::environment::blocking;
-use crate::mirroring::Moves;
 
 const VERSION: u8 = 1;
 const MAX_BYTES: usize = 1 << 31;

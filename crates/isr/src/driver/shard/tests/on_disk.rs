@@ -351,7 +351,9 @@ fn a_save_in_progress_does_not_commit_the_records_that_replace_committed_ones() 
         });
         rewound.unwrap().unwrap();
         let replacement = batch("y").restamped(at(1), LeaderEpoch::new(0));
-        node.log(0).append_replicated_batches(&[replacement]).unwrap();
+        node.log(0)
+            .append_replicated_batches(&[replacement])
+            .unwrap();
         done.send(()).unwrap();
     });
     assert_eq!(logs.load_checkpoint().unwrap(), [(partition(0), at(1))]);

@@ -1,0 +1,133 @@
+//! A link's cut, which the metadata holds.
+
+use std::collections::BTreeMap;
+
+use rivven_core_types::Offset;
+use rivven_metadata::{CutLog, CutOffset, LinkAction, LinkCut};
+use rivven_mirror::{Cut, CutPoint, CutState, Group, GroupKind, MirrorError, Offsets};
+
+use super::NodeSink;
+use crate::cuts::{ends_of_cluster, logs_of};
+use crate::shared::{Result, act, is_upgraded, name_of};
+
+pub(super) fn load(sink: &NodeSink) -> CutState {
+    let state = sink.node.cluster_state();
+    let mut cut = Cut::default();
+    cut.at = match state.mirrors().cut(sink.link) {
+        Some(LinkCut::Stored(at)) => at,
+        Some(_) => return CutState::Awaited,
+        None => return CutState::Unavailable,
+    };
+    let mut groups = BTreeMap::new();
+    for (local, log) in logs_of(&state, sink.link) {
+        let Some(id) = sink.source_id(&state, local) else {
+            continue;
+        };
+        cut.logs
+            .insert(id, CutPoint::new(log.start, log.stable, log.end));
+        for (name, stored) in state.mirrors().cut_offsets(local) {
+            let kind = if stored.is_share {
+                GroupKind::Share
+            } else {
+                GroupKind::Consumer
+            };
+            let group = groups
+                .entry(name)
+                .or_insert_with(|| Group::new(name, kind, Offsets::new()));
+            group.offsets.insert(id, stored.offset);
+            if !stored.metadata.is_empty() {
+                group.metadata.insert(id, stored.metadata.clone());
+            }
+        }
+    }
+    cut.groups.extend(groups.into_values());
+    CutState::Stored(cut)
+}
+
+pub(super) async fn save(sink: &NodeSink, new: CutState) -> Result<bool> {
+    let state = sink.node.cluster_state();
+    if !is_upgraded(&state) {
+        return Err(MirrorError::new(
+            "this needs metadata level 15; upgrade all nodes first",
+        ));
+    }
+    let CutState::Stored(cut) = new else {
+        let awaits_another = new == CutState::Awaited;
+        act(
+            &sink.node,
+            sink.link,
+            LinkAction::DropCut { awaits_another },
+        )
+        .await?;
+        return Ok(true);
+    };
+    let mut points = BTreeMap::new();
+    for (id, point) in &cut.logs {
+        points.insert(sink.local_id(&state, *id)?, point);
+    }
+    let committed = ends_of_cluster(&sink.node, &state, points.keys().copied()).await;
+    let mut logs = Vec::new();
+    for (id, point) in points {
+        let Some(own) = committed.get(&id).filter(|own| own.end >= point.end) else {
+            return Ok(false);
+        };
+        let mut log = CutLog::default();
+        log.start = point.start;
+        log.stable = point.stable;
+        log.end = point.end;
+        logs.push((id, own.leader_epoch, log));
+    }
+    let mut offsets = Vec::new();
+    for group in &cut.groups {
+        for (id, offset) in &group.offsets {
+            let end = cut.logs.get(id).map_or(Offset::ZERO, |point| point.end);
+            let mut stored = CutOffset::default();
+            stored.is_share = group.kind == GroupKind::Share;
+            stored.offset = end.min(*offset);
+            stored.metadata = group.metadata.get(id).cloned().unwrap_or_default();
+            offsets.push((sink.local_id(&state, *id)?, group.name.clone(), stored));
+        }
+    }
+    let at = cut.at;
+    act(
+        &sink.node,
+        sink.link,
+        LinkAction::SaveCut { at, logs, offsets },
+    )
+    .await?;
+    Ok(true)
+}
+
+/// The command that fails over to the stored cut, if that has these ends and each log can go back to it.
+pub(super) async fn promotion(sink: &NodeSink, ends: &Offsets) -> Result<LinkAction> {
+    sink.confirm().await?;
+    let state = sink.node.cluster_state();
+    let logs = Vec::from_iter(logs_of(&state, sink.link));
+    let stored = logs
+        .iter()
+        .filter_map(|(id, log)| Some((sink.source_id(&state, *id)?, log.end)));
+    let (Some(LinkCut::Stored(cut_at)), true) = (
+        state.mirrors().cut(sink.link),
+        Offsets::from_iter(stored) == *ends,
+    ) else {
+        return Err(MirrorError::new("the link's cut has changed; try again"));
+    };
+    let now = ends_of_cluster(&sink.node, &state, logs.iter().map(|(id, _)| *id)).await;
+    for (id, log) in logs {
+        let reason = match now.get(&id) {
+            None => "has no leader that answers; try again once it has one",
+            Some(own) if own.end < log.end => "has lost records of that point",
+            Some(own) if own.cleaned_to > log.end.max(own.start) => {
+                "is compacted beyond that point"
+            }
+            Some(_) if state.bucket().tiers_beyond(id, log.end) => "is tiered beyond that point",
+            Some(_) => continue,
+        };
+        return Err(MirrorError::new(format!(
+            "the link cannot go back to its whole transactions, because {} {reason}",
+            name_of(&state, id)
+        )));
+    }
+    let at = sink.node.clock().wall();
+    Ok(LinkAction::PromoteAtCut { at, cut_at })
+}
