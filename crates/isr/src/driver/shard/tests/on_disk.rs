@@ -285,6 +285,7 @@ fn the_first_commit_after_a_truncation_reveals_a_copy_with_the_truncated_records
 }
 
 /// A store whose checkpoint is slow: it tells that it has begun, and lets the shard go first.
+#[derive(Debug)]
 struct SlowCheckpoint {
     logs: Arc<dyn LogStore>,
     has_begun: std::sync::mpsc::Sender<()>,
