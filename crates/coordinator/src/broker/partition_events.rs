@@ -294,7 +294,7 @@ impl EventLog {
                 } else if self.committed_truncations.admit(now) {
                     tracing::error!(
                         %topic, partition, reason, old_end, new_end, committed_records, is_kept,
-                        "a replica truncated committed records that its leader lacks, after an unclean election; a copy that is kept is in logs/truncated"
+                        "a replica truncated committed records that its leader lacks, after an unclean election or because a mirror went back; a copy that is kept is in logs/truncated"
                     );
                 }
             }
