@@ -7,6 +7,7 @@
 //! - A log's *position* is its high watermark, and the leader epoch of the record before that. A log
 //!   that ends below its position, or has another epoch there, lacks committed records.
 
+mod checkpoint;
 mod conversion;
 mod files;
 mod table;
@@ -18,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use rivven_core_types::{Gather as _, LogError, Offset, PartitionId, Unpoisoned, Vfs, VfsFile};
 
+use self::checkpoint::Checkpoint;
 use self::files::{Position, Stored};
 use self::table::{Change, Table};
 use crate::disk::layout::partition_dir;
@@ -34,19 +36,7 @@ pub(crate) struct Positions {
     writer: Mutex<Option<Writer>>,
     /// Held during a sync, so that no caller returns while another one syncs its writes.
     syncing: Mutex<()>,
-    /// The logs that this process has truncated. Held while the checkpoint inside the directory is replaced, and
-    /// taken before all others.
-    truncated: Mutex<BTreeSet<PartitionId>>,
-}
-
-/// A change that removes the last records of a log.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Truncation {
-    pub(crate) partition: PartitionId,
-    /// The first offset that it removes.
-    pub(crate) from: Offset,
-    /// The log end after it. A reset may move that forward.
-    pub(crate) end: Offset,
+    checkpoint: Checkpoint,
 }
 
 /// What the store found when it was opened. [`Positions::begin`] forgets it.
@@ -99,7 +89,7 @@ impl Positions {
             found: Mutex::new(found),
             writer: Mutex::default(),
             syncing: Mutex::default(),
-            truncated: Mutex::default(),
+            checkpoint: Checkpoint::open(vfs, dir),
         })
     }
 
@@ -142,11 +132,12 @@ impl Positions {
 
     /// Accepts the logs as they are, and keeps the files from now on.
     pub(crate) fn begin(&self, vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
-        let mut writer = self.writer();
         let has_diverged = !self.found().diverged.is_empty();
         if has_diverged {
-            high_watermarks::save(vfs, dir, &self.load_checkpoint(vfs, dir)?)?;
+            let others = self.load_checkpoint(vfs, dir)?;
+            self.checkpoint.replace(vfs, dir, &others)?;
         }
+        let mut writer = self.writer();
         let stamp = self.table().stamp.saturating_add(1);
         files::create_inner_stamp(vfs, dir, stamp)?;
         let contents = {
@@ -172,32 +163,47 @@ impl Positions {
         self.table().observe(partition, end, epochs);
     }
 
-    /// Durably lowers a log's saved high watermark and its position, before the log is truncated. After a crash, the
-    /// records that replace committed ones would otherwise count as committed.
-    pub(crate) fn prepare_truncation(
+    /// Durably lowers a log's saved high watermark, before the log gives up committed records from `end` on.
+    pub(crate) fn lower_checkpoint(
         &self,
         vfs: &dyn Vfs,
         dir: &Path,
-        truncation: Truncation,
-        epochs: &EpochTable,
+        partition: PartitionId,
+        end: Offset,
     ) -> Result<(), LogError> {
-        let Truncation {
-            partition,
-            from,
-            end,
-        } = truncation;
-        let mut truncated = self.truncated.lock().unpoisoned();
-        truncated.insert(partition);
-        if self.table().offset(partition) > Some(end) {
-            let mut saved = high_watermarks::load(vfs, dir)?;
-            if let Some((_, offset)) = saved.iter_mut().find(|(id, _)| *id == partition)
-                && *offset > end
-            {
-                *offset = end;
-                high_watermarks::save(vfs, dir, &saved)?;
-            }
+        if !self.checkpoint.may_exceed(partition, end) {
+            return Ok(());
         }
-        Ok(self.lower(partition, from, epochs)?)
+        self.checkpoint.change(vfs, dir, |saved| {
+            for (_, offset) in saved.iter_mut().filter(|(id, _)| *id == partition) {
+                *offset = end.min(*offset);
+            }
+        })
+    }
+
+    /// Durably drops a saved high watermark beyond a log's `end`, before the log grows. It is not lowered, because the
+    /// log may be an older copy whose last records were never committed.
+    pub(crate) fn prepare_append(
+        &self,
+        vfs: &dyn Vfs,
+        dir: &Path,
+        partition: PartitionId,
+        end: Offset,
+    ) -> Result<(), LogError> {
+        if !self.checkpoint.may_exceed(partition, end) {
+            return Ok(());
+        }
+        // A power loss shortens many logs at once, and this one write serves them all.
+        let end_of = |id: PartitionId| {
+            if id == partition {
+                Some(end)
+            } else {
+                self.table().end(id)
+            }
+        };
+        self.checkpoint.change(vfs, dir, |saved| {
+            saved.retain(|(id, offset)| end_of(*id).is_none_or(|end| *offset <= end));
+        })
     }
 
     /// Saves `high_watermarks` inside the directory. Then durably raises the stamp, and the positions to them.
@@ -207,19 +213,7 @@ impl Positions {
         dir: &Path,
         high_watermarks: &[(PartitionId, Offset)],
     ) -> Result<(), LogError> {
-        let mut truncated = self.truncated.lock().unpoisoned();
-        truncated.retain(|partition| self.table().end(*partition).is_some());
-        // The caller may have read a high watermark just before its log was truncated.
-        let mut within_logs = high_watermarks.to_vec();
-        for (partition, offset) in &mut within_logs {
-            if truncated.contains(partition)
-                && let Some(end) = self.table().end(*partition)
-            {
-                *offset = end.min(*offset);
-            }
-        }
-        let high_watermarks = &within_logs;
-        high_watermarks::save(vfs, dir, high_watermarks)?;
+        self.checkpoint.replace(vfs, dir, high_watermarks)?;
         if self.writer().is_none() {
             self.table().checkpoint_in_memory(high_watermarks);
             return Ok(());

@@ -146,13 +146,6 @@ impl Table {
             .map(|(_, (partition, position))| (partition, position.offset))
     }
 
-    pub(super) fn offset(&self, partition: PartitionId) -> Option<Offset> {
-        match self.entries.get(&partition) {
-            Some(entry) => Some(entry.position.offset),
-            None => self.idle.get(&partition).map(|idle| idle.offset),
-        }
-    }
-
     /// The end of a log that this store has opened.
     pub(super) fn end(&self, partition: PartitionId) -> Option<Offset> {
         match self.entries.get(&partition) {

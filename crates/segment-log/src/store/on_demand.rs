@@ -26,7 +26,6 @@ use crate::disk::errors::classify_retryable;
 use crate::log::SegmentLog;
 use crate::log::creation::InitialState;
 use crate::log::idle::IdleLog;
-use crate::rollback::Truncation;
 use crate::state_files::epoch_table::EpochTable;
 
 use crate::store::SegmentLogStore;
@@ -204,33 +203,48 @@ impl LogOnDemand {
         changed
     }
 
-    /// Like [`Self::change`], for a change that removes the records at `from` and above, if any. The log then ends at
-    /// `end`.
+    /// Like [`Self::change`], for a change that adds records.
+    fn append<T>(
+        &mut self,
+        append: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
+        let store = &self.store;
+        store
+            .positions()
+            .prepare_append(store.vfs(), store.dir(), self.partition, self.log_end())
+            .map_err(classify_retryable)?;
+        self.is_used.set(true);
+        self.change(append)
+    }
+
+    /// Like [`Self::change`], for a change that removes the records at `from` and above, if any.
     fn truncate<T>(
         &mut self,
         from: Offset,
-        end: Offset,
         change: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
         let store = self.store.clone();
-        let positions = store.positions();
-        let partition = self.partition;
+        let lower = |log: &SegmentLog, end: Offset| {
+            let lowered = store.positions().lower(log.partition(), end, log.epochs());
+            lowered.map_err(|error| classify_retryable(error.into()))
+        };
         self.change(|log| {
-            let truncation = Truncation {
-                partition,
-                from: from.min(log.log_end()),
-                end,
-            };
-            positions
-                .prepare_truncation(store.vfs(), store.dir(), truncation, log.epochs())
-                .map_err(classify_retryable)?;
+            lower(log, from.min(log.log_end()))?;
             let changed = change(log)?;
             // The log is cut at a batch boundary, which may lie below `from`.
-            positions
-                .lower(partition, log.log_end(), log.epochs())
-                .map_err(|error| classify_retryable(error.into()))?;
+            lower(log, log.log_end())?;
             Ok(changed)
         })
+    }
+
+    /// Call it before the log end goes back to `end`.
+    fn lower_checkpoint(&self, end: Offset) -> Result<(), LogError> {
+        let store = &self.store;
+        let lowered =
+            store
+                .positions()
+                .lower_checkpoint(store.vfs(), store.dir(), self.partition, end);
+        lowered.map_err(classify_retryable)
     }
 
     fn unload_if_idle(&mut self) {
@@ -350,8 +364,7 @@ impl ReplicaLog for LogOnDemand {
         epoch: LeaderEpoch,
         batch: &RecordBatch,
     ) -> Result<Appended, LogError> {
-        self.is_used.set(true);
-        self.change(|log| log.append_as_leader(epoch, batch))
+        self.append(|log| log.append_as_leader(epoch, batch))
     }
 
     fn append_batches_as_leader(
@@ -362,13 +375,11 @@ impl ReplicaLog for LogOnDemand {
         if batches.is_empty() {
             return Ok(());
         }
-        self.is_used.set(true);
-        self.change(|log| log.append_batches_as_leader(epoch, batches))
+        self.append(|log| log.append_batches_as_leader(epoch, batches))
     }
 
     fn append_replicated_batch(&mut self, batch: &RecordBatch) -> Result<Appended, LogError> {
-        self.is_used.set(true);
-        self.change(|log| log.append_replicated_batch(batch))
+        self.append(|log| log.append_replicated_batch(batch))
     }
 
     fn append_replicated_batches(&mut self, batches: &[RecordBatch]) -> Result<(), LogError> {
@@ -384,8 +395,7 @@ impl ReplicaLog for LogOnDemand {
             // The append would add this entry anyway, but with two more syncs.
             self.epochs.assign(epoch, Offset::ZERO);
         }
-        self.is_used.set(true);
-        self.change(|log| log.append_replicated_batches(batches))
+        self.append(|log| log.append_replicated_batches(batches))
     }
 
     fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
@@ -415,7 +425,8 @@ impl ReplicaLog for LogOnDemand {
             let _any = self.epochs.truncate(end);
             return Ok(Offset::ZERO);
         }
-        self.truncate(end, end, |log| log.truncate_to(end))
+        self.lower_checkpoint(end)?;
+        self.truncate(end, |log| log.truncate_to(end))
     }
 
     fn reset_to(&mut self, start: Offset) -> Result<(), LogError> {
@@ -423,8 +434,8 @@ impl ReplicaLog for LogOnDemand {
             self.epochs = EpochTable::default();
             return Ok(());
         }
-        let from = self.log_start().min(start);
-        self.truncate(from, start, |log| log.reset_to(start))
+        self.lower_checkpoint(start)?;
+        self.truncate(self.log_start().min(start), |log| log.reset_to(start))
     }
 
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError> {
@@ -602,7 +613,7 @@ impl ReplicaLog for LogOnDemand {
 
     fn reset_for_copy(&mut self, start: Offset, horizon: Offset) -> Result<(), LogError> {
         let from = self.log_start().min(start);
-        self.truncate(from, start, |log| log.reset_for_copy(start, horizon))
+        self.truncate(from, |log| log.reset_for_copy(start, horizon))
     }
 
     fn resume(&mut self) -> Result<(), LogError> {

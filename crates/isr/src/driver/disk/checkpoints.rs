@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use rivven_core_types::{LogStore, Unpoisoned as _};
+use rivven_core_types::{LogError, LogStore, Offset, PartitionId, Unpoisoned as _};
 
 use crate::driver::shard::published::StatusTable;
 
@@ -36,16 +36,30 @@ impl Checkpoints {
         let Some(high_watermarks) = self.statuses.read().unpoisoned().take_high_watermarks() else {
             return;
         };
-        if let Err(error) = logs.save_checkpoint(&high_watermarks) {
+        self.note(logs.save_checkpoint(&high_watermarks));
+    }
+
+    /// Waits for a save in progress, and then lowers a log's saved high watermark to `end`. Publish the log's status
+    /// first, so that no later save has the old one. It blocks on the disk.
+    pub(crate) fn lower(&self, logs: &dyn LogStore, partition: PartitionId, end: Offset) {
+        let _turn = self.saving.lock().unpoisoned();
+        let lowered = logs.load_checkpoint().and_then(|mut saved| {
+            match saved.iter_mut().find(|(id, _)| *id == partition) {
+                Some((_, offset)) if *offset > end => *offset = end,
+                _ => return Ok(()),
+            }
+            logs.save_checkpoint(&saved)
+        });
+        self.note(lowered);
+    }
+
+    /// After a failure, the next save tries again.
+    fn note(&self, saved: Result<(), LogError>) {
+        if let Err(error) = saved {
             // The checkpoint is only a hint. Without it, a new leader's high watermark starts lower and
             // catches up.
             tracing::warn!(%error, "the high-watermark checkpoint was not saved");
             self.statuses.read().unpoisoned().mark_unsaved();
         }
-    }
-
-    /// Blocks until no save has high watermarks that are older than the published ones.
-    pub(crate) fn wait_for_older(&self) {
-        drop(self.saving.lock().unpoisoned());
     }
 }

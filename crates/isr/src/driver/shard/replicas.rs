@@ -162,14 +162,14 @@ impl Replicas {
                 tracing::warn!(%partition, %producer_id, %first_offset, "a failover or a restore has aborted a transaction of the source");
             }
         }
-        let has_lost_committed = before.commits_beyond(log.log_end());
+        let end = log.log_end();
         catch_up::record(&*self.context.logs, self.context.me, replica, before);
         self.perform(partition, now, &mut outputs);
         self.outputs = outputs;
-        if has_lost_committed {
-            // Until the next append, the store can tell the old high watermark by the log end.
-            self.logs.publish(&self.context.statuses);
-            self.context.checkpoints.wait_for_older();
+        if before.commits_beyond(end) {
+            let context = &self.context;
+            self.logs.publish(&context.statuses);
+            context.checkpoints.lower(&*context.logs, partition, end);
         }
         Ok(result)
     }

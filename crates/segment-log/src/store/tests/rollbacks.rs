@@ -299,8 +299,7 @@ fn the_files_of_the_previous_release_are_converted_once() {
 
 #[test]
 fn records_that_replace_committed_ones_do_not_inherit_their_high_watermark() {
-    // A late save has read its high watermarks before the truncation.
-    for (end, saves_late) in [(o(1), false), (o(1), true), (o(0), false), (o(0), true)] {
+    for end in [o(1), o(0)] {
         let vfs = MemVfs::new();
         let before = store(&vfs);
         before.remember_stored().unwrap();
@@ -314,15 +313,13 @@ fn records_that_replace_committed_ones_do_not_inherit_their_high_watermark() {
         };
         write(&mut *log, e(1));
         let other = (PartitionId::new(partition().topic, 999), o(7));
-        let committed = [(partition(), o(3)), other];
-        before.save_checkpoint(&committed).unwrap();
+        before
+            .save_checkpoint(&[(partition(), o(3)), other])
+            .unwrap();
         if end == o(0) {
             log.reset_to(end).unwrap();
         } else {
             log.truncate_to(end).unwrap();
-        }
-        if saves_late {
-            before.save_checkpoint(&committed).unwrap();
         }
         write(&mut *log, e(2));
         let after = store(&vfs.restart_process());
@@ -331,4 +328,57 @@ fn records_that_replace_committed_ones_do_not_inherit_their_high_watermark() {
             [(partition(), end), other]
         );
     }
+}
+
+/// Appends three durable records in `epoch`.
+fn write_three(log: &mut dyn ReplicaLog, epoch: i32) {
+    log.assign_epoch(e(epoch), log.log_end()).unwrap();
+    for _ in 0..3 {
+        log.append_as_leader(e(epoch), &batch(1, b"x", 0)).unwrap();
+    }
+    log.begin_flush().unwrap().job.run().unwrap();
+}
+
+#[test]
+fn a_saved_high_watermark_beyond_the_log_end_goes_before_the_log_grows() {
+    let also_short = PartitionId::new(partition().topic, 998);
+    let unopened = (PartitionId::new(partition().topic, 999), o(7));
+    for restarts in [false, true] {
+        let mut vfs = MemVfs::new();
+        let mut logs = store(&vfs);
+        logs.remember_stored().unwrap();
+        for id in [partition(), also_short] {
+            write_three(&mut *logs.open(id).unwrap().log, 1);
+        }
+        // The logs have lost their tails, or this was read before they were truncated.
+        let too_high = [(partition(), o(5)), (also_short, o(4)), unopened];
+        logs.save_checkpoint(&too_high).unwrap();
+        if restarts {
+            vfs = vfs.restart_process();
+            logs = store(&vfs);
+        }
+        let _also_short = logs.open(also_short).unwrap();
+        write_three(&mut *logs.open(partition()).unwrap().log, 2);
+        let after = store(&vfs.restart_process());
+        assert_eq!(after.load_checkpoint().unwrap(), [unopened]);
+    }
+}
+
+#[test]
+fn a_truncation_lowers_the_high_watermark_of_a_checkpoint_that_was_interrupted() {
+    let vfs = MemVfs::new();
+    let before = store(&vfs);
+    before.remember_stored().unwrap();
+    write_three(&mut *before.open(partition()).unwrap().log, 1);
+    // A checkpoint writes this file first, and the positions afterwards.
+    let saved = [(partition(), o(3))];
+    crate::state_files::high_watermarks::save(&vfs, before.dir(), &saved).unwrap();
+
+    let vfs = vfs.restart_process();
+    let restarted = store(&vfs);
+    let mut log = restarted.open(partition()).unwrap().log;
+    log.truncate_to(o(1)).unwrap();
+    write_three(&mut *log, 2);
+    let after = store(&vfs.restart_process());
+    assert_eq!(after.load_checkpoint().unwrap(), [(partition(), o(1))]);
 }
