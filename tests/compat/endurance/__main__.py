@@ -166,7 +166,7 @@ def run(stage: Stage, options: argparse.Namespace) -> None:
         site.run("backup create --full")
     world.primary.run("cluster config set balancer.repair.delay.ms=60s")
     if options.minutes * 60 > WARM_UP_SECONDS:
-        say("the Raft log is filled")
+        say("fill the Raft log")
         growth.fill_raft_log(world.primary)
     growing = find_growth(play_rounds(world, options.minutes * 60))
     lose_the_primary(stage, world)
