@@ -11,6 +11,7 @@ mod offline;
 mod released_data;
 mod restored_transactions;
 mod rotation;
+mod stranded_consumer;
 mod upgrade;
 
 use std::collections::BTreeSet;

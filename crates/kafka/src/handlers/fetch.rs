@@ -2,6 +2,7 @@
 
 mod empty_batches;
 pub(super) mod reading;
+mod stranded;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -306,6 +307,7 @@ fn assemble(
     let mut fetched = fetched.into_iter();
     let mut leaders: BTreeMap<BrokerId, BrokerInfo> = BTreeMap::new();
     let mut topics = Vec::with_capacity(request.topics.len());
+    let own_id = || Some(context.broker.node()?.replication()?.node_id());
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for (asked, slot) in topic.partitions.iter().zip(&mut slots) {
@@ -322,6 +324,15 @@ fn assemble(
                     Some(broker) => drop(leaders.insert(broker.id, broker)),
                     None => reply.leader = None,
                 }
+            }
+            // Only a consumer with a rack gets redirects.
+            if reply.leader.is_some()
+                && !request.rack.is_empty()
+                && let Some(me) = own_id()
+                && let Ok(info) = find(cluster, call.version, topic)
+                && let Some(partition) = info.partitions.get(size(asked.index))
+            {
+                stranded::redirect(&mut reply, asked.current_leader_epoch, partition, me);
             }
             partitions.push(reply);
         }
