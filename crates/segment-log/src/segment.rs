@@ -284,6 +284,7 @@ impl Segment {
         self.index.retain(|entry| entry.position < position);
         self.is_thinned &= position > 0;
         self.stored_index = None;
+        self.age.truncate(position);
         self.length = position;
         self.end = end;
         self.max_timestamp = max_timestamp;

@@ -73,6 +73,15 @@ impl SegmentAge {
         });
     }
 
+    /// Forgets the last arrival if it lies beyond `length`. Later batches may bring the segment to its old length again.
+    pub(crate) const fn truncate(&mut self, length: u64) {
+        if let Some(arrival) = &mut self.arrival
+            && arrival.length > length
+        {
+            arrival.length = 0;
+        }
+    }
+
     /// Whether batches have kept arriving for more than `span_ms`.
     pub(crate) fn arrivals_span(&self, span_ms: u64) -> bool {
         self.arrival

@@ -198,3 +198,22 @@ fn a_restart_does_not_renew_the_age_of_an_active_segment_without_timestamps() {
         1 + usize::from(active.created().is_some())
     );
 }
+
+#[test]
+fn a_record_does_not_inherit_the_age_of_the_truncated_one_of_its_size() {
+    let (mut log, _) = open(&MemVfs::new());
+    keep_for_an_hour(&mut log);
+    let append_at = |log: &mut crate::SegmentLog, now| {
+        append(log, &undated(1));
+        let active = log.segments().last().unwrap().file.opened().unwrap();
+        active.set_modified(UnixMillis(now)).unwrap();
+    };
+    append_at(&mut log, NOW);
+    append_at(&mut log, NOW);
+    assert_eq!(start_at(&mut log, NOW + 1), 0);
+
+    log.truncate_to(o(1)).unwrap();
+    append_at(&mut log, NOW + HOUR);
+    assert_eq!(start_at(&mut log, NOW + HOUR + 2), 0);
+    assert_eq!(start_at(&mut log, NOW + 2 * HOUR + 2), 2);
+}
