@@ -21,14 +21,14 @@ pub(crate) const OBSERVE_INTERVAL: Duration = Duration::from_millis(20);
 /// Checks the state that each node reports against what all nodes have reported before.
 pub(crate) async fn observe(ctx: Arc<RunContext>) {
     let mut last = BTreeMap::new();
-    let mut ends = BTreeMap::new();
+    let mut positions = BTreeMap::new();
     let mut controller = None;
     loop {
         for node in ctx.running() {
             check_metadata(&ctx, &node, &mut last);
             check_raft(&ctx, &node);
             check_groups(&ctx, &node);
-            check_statuses(&ctx, &node, &mut ends);
+            check_statuses(&ctx, &node, &mut positions);
         }
         check_replicas(&ctx);
         {
@@ -135,10 +135,18 @@ fn check_raft(ctx: &RunContext, node: &Node) {
     }
 }
 
-/// The last observed process instance and log end of each replica.
-type LastEnds = BTreeMap<(usize, PartitionId), (u64, Offset)>;
+/// What a replica has reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Position {
+    instance: u64,
+    log_start: Offset,
+    high_watermark: Offset,
+    log_end: Offset,
+}
 
-fn check_statuses(ctx: &RunContext, node: &Node, ends: &mut LastEnds) {
+type LastPositions = BTreeMap<(usize, PartitionId), Position>;
+
+fn check_statuses(ctx: &RunContext, node: &Node, positions: &mut LastPositions) {
     let (Some(replication), Some(local)) = (
         node.coordinator.replication(),
         node.coordinator.session().local,
@@ -158,9 +166,20 @@ fn check_statuses(ctx: &RunContext, node: &Node, ends: &mut LastEnds) {
             let (number, partition) = (node.number + 1, ctx.label(status.partition));
             ctx.log(format!("node {number} leads {partition} on a full disk"));
         }
-        let key = (node.number, status.partition);
-        let before = ends.insert(key, (node.instance, status.log_end));
-        if before.is_some_and(|(instance, end)| instance == node.instance && status.log_end < end) {
+        let now = Position {
+            instance: node.instance,
+            log_start: status.log_start,
+            high_watermark: status.high_watermark,
+            log_end: status.log_end,
+        };
+        let before = positions.insert((node.number, status.partition), now);
+        if before != Some(now) {
+            let partition = status.partition;
+            tracing::debug!(target: "sim", millis = ctx.millis(), node = node.number + 1, %partition, "{now:?}");
+        }
+        if before
+            .is_some_and(|before| before.instance == now.instance && now.log_end < before.log_end)
+        {
             ctx.mark(Mark::LogCut);
         }
     }

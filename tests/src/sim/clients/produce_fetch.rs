@@ -301,6 +301,15 @@ impl Producer {
 
     fn on_ack(&self, ctx: &RunContext, pending: &Pending, base: Offset) {
         ctx.unacked.fetch_sub(1, Ordering::Relaxed);
+        tracing::debug!(
+            target: "sim",
+            millis = ctx.millis(),
+            partition = %self.partition,
+            producer = self.id,
+            sequence = pending.first,
+            %base,
+            "acknowledged"
+        );
         if self.acks != Acks::All {
             ctx.mark(Mark::LooseAck);
             return;
