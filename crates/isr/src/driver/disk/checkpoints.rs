@@ -1,5 +1,6 @@
 //! Saves the published high watermarks in the log store.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use rivven_core_types::{LogError, LogStore, Offset, PartitionId, Unpoisoned as _};
@@ -42,15 +43,39 @@ impl Checkpoints {
     /// Waits for a save in progress, and then lowers a log's saved high watermark to `end`. Publish the log's status
     /// first, so that no later save has the old one. It blocks on the disk.
     pub(crate) fn lower(&self, logs: &dyn LogStore, partition: PartitionId, end: Offset) {
-        let _turn = self.saving.lock().unpoisoned();
-        let lowered = logs.load_checkpoint().and_then(|mut saved| {
+        self.change(logs, |saved| {
             match saved.iter_mut().find(|(id, _)| *id == partition) {
                 Some((_, offset)) if *offset > end => *offset = end,
-                _ => return Ok(()),
+                _ => return false,
             }
-            logs.save_checkpoint(&saved)
+            true
         });
-        self.note(lowered);
+    }
+
+    /// Drops the saved high watermarks that lie beyond these log ends. They are not lowered, because such a
+    /// log may be an older copy whose last records were never committed. It blocks on the disk.
+    pub(crate) fn drop_beyond(&self, logs: &dyn LogStore, ends: &BTreeMap<PartitionId, Offset>) {
+        self.change(logs, |saved| {
+            let before = saved.len();
+            saved.retain(|(id, offset)| ends.get(id).is_none_or(|end| offset <= end));
+            saved.len() < before
+        });
+    }
+
+    /// `edit` returns whether it has changed something.
+    fn change(
+        &self,
+        logs: &dyn LogStore,
+        edit: impl FnOnce(&mut Vec<(PartitionId, Offset)>) -> bool,
+    ) {
+        let _turn = self.saving.lock().unpoisoned();
+        let changed = logs.load_checkpoint().and_then(|mut saved| {
+            if edit(&mut saved) {
+                logs.save_checkpoint(&saved)?;
+            }
+            Ok(())
+        });
+        self.note(changed);
     }
 
     /// After a failure, the next save tries again.

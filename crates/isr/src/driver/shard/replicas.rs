@@ -147,6 +147,7 @@ impl Replicas {
     ) -> Result<R, ReplicationError> {
         let now = self.context.now();
         self.context.mailbox.progress.step();
+        self.logs.prepare_growth(&self.context, partition);
         let Some(replica) = self.logs.get_mut(partition) else {
             return Err(self.logs.not_open_error(partition));
         };

@@ -279,3 +279,25 @@ async fn a_checkpoint_beyond_the_log_does_not_make_its_tail_committed() {
     cluster.until("all in sync", 2, |s| s.isr.len() == 3).await;
     assert_eq!(cluster.contents(1), cluster.contents(2));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_checkpoint_beyond_the_log_is_dropped_before_the_log_grows() {
+    let mut cluster = Cluster::start(Durability::Fsync, 2).await;
+    cluster.produce(1, batch("kept"), Acks::All).await.unwrap();
+    cluster.node(1).shutdown().await;
+    let store = cluster.stores[&broker(1)].clone();
+    store
+        .save_checkpoint(&[(cluster.partition, at(5))])
+        .unwrap();
+    cluster.boot(broker(1));
+    cluster.fail_over_to_itself().await;
+    cluster
+        .produce(1, batch("new"), Acks::Leader)
+        .await
+        .unwrap();
+    let saved = store.load_checkpoint().unwrap();
+    assert!(
+        saved.iter().all(|(_, at_most)| *at_most <= at(2)),
+        "{saved:?}"
+    );
+}

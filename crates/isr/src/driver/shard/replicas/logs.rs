@@ -52,6 +52,8 @@ pub(crate) struct Logs {
     changed: PartitionMap<()>,
     /// The checkpointed high watermarks of the logs that are not open yet. Loaded on first use.
     checkpoint: Option<BTreeMap<PartitionId, Offset>>,
+    /// The ends of the logs that were opened with a checkpointed high watermark beyond them.
+    short: BTreeMap<PartitionId, Offset>,
     last_instance: u32,
 }
 
@@ -67,6 +69,7 @@ impl Logs {
             rebuilds: 0,
             changed: PartitionMap::default(),
             checkpoint: None,
+            short: BTreeMap::new(),
             last_instance: 0,
         }
     }
@@ -177,6 +180,9 @@ impl Logs {
         context
             .logs
             .record_catch_up(partition, Offset::ZERO, opened.log.log_end());
+        if hint > opened.log.log_end() {
+            self.short.insert(partition, opened.log.log_end());
+        }
         // If the log is an older copy, its last records may differ from those that were committed
         // at the same offsets.
         let is_older = hint > opened.log.log_end() && opened.cut_bytes == 0;
@@ -193,6 +199,17 @@ impl Logs {
             let _none = self.torn.insert(partition, torn);
         }
         Ok(Replica::new(core, opened.log, self.last_instance))
+    }
+
+    /// Drops the checkpointed high watermarks beyond the logs' ends, before this partition's log can grow.
+    /// After a crash, its new records would count as committed. One save serves all logs.
+    pub(super) fn prepare_growth(&mut self, context: &ShardContext, partition: PartitionId) {
+        // A replica gets its record only after the broker has reported what its logs lack.
+        let has_record = |replica: &Replica| replica.core.has_record();
+        if self.short.contains_key(&partition) && self.get(partition).is_some_and(has_record) {
+            let ends = std::mem::take(&mut self.short);
+            context.checkpoints.drop_beyond(&*context.logs, &ends);
+        }
     }
 
     fn mark_failed(&mut self, partition: PartitionId, error: &LogError, is_corrupt: bool) {
