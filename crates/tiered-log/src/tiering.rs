@@ -1,13 +1,14 @@
 //! When a tiered partition's leader uploads, expires and repairs.
 
 mod markers;
+mod retry_window;
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use rivven_core_types::LogConfig;
 
 pub(crate) use self::markers::MarkerSearch;
+use self::retry_window::RetryWindow;
 use crate::obstacle::passing;
 use crate::{
     BlobError, Chain, ClusterId, MonoTime, Obstacle, Offset, PartitionId, Reader, RemoteLog,
@@ -16,8 +17,6 @@ use crate::{
 
 /// Uploads lag if a partition has had a full object to upload for so many intervals.
 const LAG_INTERVALS: u32 = 12;
-/// The number of log ends that are noted within the retry window.
-const MARKS: u32 = 5;
 /// Each repair adds a chain. The metadata has room for a little more than twice as many.
 const MAX_CHAINS: usize = 100;
 
@@ -66,8 +65,7 @@ pub(crate) struct Turn {
 /// What a node remembers of a tiered replica.
 #[derive(Debug, Default)]
 pub(crate) struct Memo {
-    /// Earlier log ends, oldest first.
-    marks: VecDeque<(MonoTime, Offset)>,
+    pub(crate) retries: RetryWindow,
     /// Since when the remote log has had this end, with records to follow.
     waiting: Option<(MonoTime, Offset)>,
     /// Since when the upload of the records below this offset has been due.
@@ -80,23 +78,10 @@ pub(crate) struct Memo {
 }
 
 impl Memo {
-    /// Notes the log's end, and returns where it was at least `window` ago.
-    pub(crate) fn mark(&mut self, now: MonoTime, end: Offset, window: Duration) -> Offset {
-        let is_recent = |(at, _): &(MonoTime, Offset)| now.since(*at) < window / MARKS;
-        if !self.marks.back().is_some_and(is_recent) {
-            self.marks.push_back((now, end));
-        }
-        let is_old = |(at, _): &&(MonoTime, Offset)| now.since(*at) >= window;
-        let old = self.marks.iter().take_while(is_old).count();
-        self.marks.drain(..old.saturating_sub(1));
-        let oldest = self.marks.front().filter(is_old);
-        oldest.map_or(Offset::ZERO, |(_, end)| *end)
-    }
-
     /// Notes that this node does not lead the partition.
     pub(crate) fn follow(&mut self) {
         *self = Self {
-            marks: std::mem::take(&mut self.marks),
+            retries: std::mem::take(&mut self.retries),
             ..Self::default()
         };
     }

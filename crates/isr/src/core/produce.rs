@@ -151,7 +151,7 @@ impl PartitionReplica {
         if write.acks != Acks::All && !write.contact {
             return Err(ReplicationError::ControllerContactLost);
         }
-        if write.acks == Acks::All && self.is_under_min_isr() {
+        if write.acks == Acks::All && self.is_under_min_isr() && !self.is_committed(write.batch) {
             return Err(ReplicationError::NotEnoughReplicas {
                 in_sync: self.state.isr.len(),
                 required: self.min_isr(),
@@ -182,6 +182,20 @@ impl PartitionReplica {
             end,
             is_fresh,
         })
+    }
+
+    /// Whether a batch is the retry of a committed one. Such a retry needs no replica, and must not
+    /// wait for the end of an outage: the original may be deleted by then, and the producer forgotten.
+    /// A transactional batch does wait, because its acknowledgement also promises a sync.
+    fn is_committed(&self, batch: &RecordBatch) -> bool {
+        let header = batch.header();
+        if header.is_transactional() || self.has_copied_producers() {
+            return false;
+        }
+        matches!(
+            self.producers.check(header, false),
+            Ok(SequenceCheck::Duplicate { end, .. }) if end <= self.high_watermark
+        )
     }
 
     /// Acknowledges a write now if its condition is met, and queues it otherwise. A duplicate waits

@@ -134,6 +134,8 @@ pub struct LocalLog {
     pub leader_epoch: LeaderEpoch,
     /// Its offsets.
     pub offsets: Range<Offset>,
+    /// The end of the records that it knows to be committed.
+    pub high_watermark: Offset,
     /// Its size.
     pub bytes: u64,
 }

@@ -61,8 +61,12 @@ fn plan(bucket: Bucket<'_>, memos: &mut Memos) -> Vec<Work> {
             let memo = memos
                 .entry(id)
                 .or_insert_with(|| before.remove(&id).unwrap_or_default());
-            recent.insert(id, memo.mark(now, log.offsets.end, options.retry_window));
-            let Some((epoch, facts)) = facts(bucket, &*state, &policy, id, &log) else {
+            let led = facts(bucket, &*state, &policy, id, &log);
+            let retriable_from =
+                memo.retries
+                    .observe(now, log.high_watermark, led.is_some(), options.retry_window);
+            recent.insert(id, retriable_from);
+            let Some((epoch, facts)) = led else {
                 memo.follow();
                 continue;
             };

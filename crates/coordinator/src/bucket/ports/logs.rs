@@ -50,6 +50,7 @@ impl Logs for NodeLogs<'_> {
         let mut log = LocalLog::default();
         log.leader_epoch = status.leader_epoch;
         log.offsets = status.log_start..status.log_end;
+        log.high_watermark = status.high_watermark;
         log.bytes = status.size_bytes;
         Some(log)
     }

@@ -59,3 +59,28 @@ fn a_write_that_waits_for_nothing_still_gets_the_storage_error() {
         Err(ReplicationError::LogUnavailable { .. })
     ));
 }
+
+#[test]
+fn below_the_min_isr_only_the_retry_of_a_committed_batch_is_acknowledged() {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
+    let _committed = a.produce(&idempotent(5, 0), Acks::All);
+    a.flush();
+    for _ in 0..3 {
+        sync(&mut a, &mut b);
+        sync(&mut a, &mut c);
+    }
+    let _uncommitted = a.produce(&idempotent(5, 1), Acks::All);
+    a.flush();
+    a.apply(&with_isr(a.core.record(), &[1]));
+    assert_eq!((a.high_watermark(), a.end()), (at(1), at(2)));
+
+    let [committed, uncommitted, fresh] =
+        [0, 1, 2].map(|sequence| a.produce(&idempotent(5, sequence), Acks::All));
+    let acks = a.acks();
+    assert_eq!(acks[&committed].as_ref().unwrap().base, at(0));
+    for id in [uncommitted, fresh] {
+        let is_refused = matches!(acks[&id], Err(ReplicationError::NotEnoughReplicas { .. }));
+        assert!(is_refused, "{:?}", acks[&id]);
+    }
+    assert_eq!(a.end(), at(2));
+}

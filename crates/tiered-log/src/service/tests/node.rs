@@ -359,9 +359,11 @@ impl Logs for TestNode {
     }
 
     fn local(&self, id: PartitionId) -> Option<LocalLog> {
+        let offsets = self.get(id.topic).ok()?.local;
         Some(LocalLog {
             leader_epoch: EPOCH,
-            offsets: self.get(id.topic).ok()?.local,
+            high_watermark: offsets.end,
+            offsets,
             bytes: 0,
         })
     }
