@@ -33,7 +33,7 @@ def large(topic: str, numbers: Iterable[int]) -> list[Record]:
 
 
 def look_up(side: Side, topic: str, timestamp: int) -> int:
-    return wire.list_offset(side.cluster.address(side.leader(topic)), topic, timestamp)
+    return wire.list_offset(lambda: side.cluster.address(side.leader(topic)), topic, timestamp)
 
 
 def wait_until_tiered(side: Side, topic: str) -> None:

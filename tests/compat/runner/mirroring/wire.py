@@ -69,13 +69,18 @@ def move(address: str, topic: str, broker: int) -> None:
     )
 
 
-def list_offset(address: str, topic: str, timestamp: int) -> int:
+def list_offset(leader: Callable[[], str], topic: str, timestamp: int) -> int:
     """The offset for a timestamp, which may be any of the special ones."""
     name = bytes([len(topic) + 1]) + topic.encode()
     body = (
         struct.pack(">xibb", -1, 0, 2) + name + struct.pack(">biiqxxix", 2, 0, -1, timestamp, 4000)
     )
-    code, _, offset = struct.unpack_from(">hqq", _ask(address, 2, 11, body), 11 + len(name))
+    for _attempt in range(20):
+        code, _, offset = struct.unpack_from(">hqq", _ask(leader(), 2, 11, body), 11 + len(name))
+        # The preferred leader may have returned.
+        if code != NOT_LEADER:
+            break
+        time.sleep(0.2)
     if code:
         raise Failure(f"the lookup of {timestamp} in {topic} has the code {code}")
     return int(offset)
