@@ -184,10 +184,10 @@ impl PartitionReplica {
         })
     }
 
-    /// Whether a batch is the retry of a committed one. Such a retry needs no replica, and must not
+    /// Whether a batch is the retry of a committed one. Such a retry needs no replica and no space, and must not
     /// wait for the end of an outage: the original may be deleted by then, and the producer forgotten.
     /// A transactional batch does wait, because its acknowledgement also promises a sync.
-    fn is_committed(&self, batch: &RecordBatch) -> bool {
+    pub(crate) fn is_committed(&self, batch: &RecordBatch) -> bool {
         let header = batch.header();
         if header.is_transactional() || self.has_copied_producers() {
             return false;

@@ -163,6 +163,8 @@ pub(crate) struct WriteOptions {
     /// Receives the `LogAppendTime` of the original batch if this one is a duplicate.
     pub(crate) original_time: Option<Arc<OnceLock<i64>>>,
     pub(crate) turn: Option<WriteTurn>,
+    /// Whether the disk was full when the write arrived, so that only the retry of a committed batch succeeds.
+    pub(crate) is_disk_full: bool,
     /// Set for a transactional batch or a marker.
     pub(crate) transaction: Option<Box<TransactionalWrite>>,
 }

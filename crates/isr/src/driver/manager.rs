@@ -285,6 +285,7 @@ impl ReplicationManager {
             starts_at_zero: options.starts_at_zero,
             original_time: original.clone(),
             turn: turn.cloned(),
+            is_disk_full: false,
             transaction,
         };
         let queued = self.queue_produce(produce, options);
@@ -344,7 +345,7 @@ impl ReplicationManager {
     fn queue_produce(
         &self,
         produce: Produce,
-        options: WriteOptions,
+        mut options: WriteOptions,
     ) -> Result<oneshot::Receiver<Result<Produced, ReplicationError>>, ReplicationError> {
         let Produce {
             partition,
@@ -352,7 +353,9 @@ impl ReplicationManager {
             acks,
             timeout,
         } = produce;
-        if !self.inner.free_space.allows_writes() {
+        options.is_disk_full = !self.inner.free_space.allows_writes();
+        // Only the shard can tell whether an idempotent batch is a retry.
+        if options.is_disk_full && batch.header().producer().is_none() {
             return Err(ReplicationError::DiskFull);
         }
         let index = shard_of(partition, self.inner.shards.len());

@@ -10,6 +10,7 @@ use rivven_core_types::{Offset, PartitionId, ProducerId};
 use super::replicas::{Replicas, Write};
 use crate::core::Acks;
 use crate::driver::command::{MarkerWrite, TransactionalWrite, WriteOptions};
+use crate::error::ReplicationError;
 use enlisting::Enlisting;
 use held::HeldWrites;
 
@@ -37,7 +38,11 @@ impl Writes {
     pub(super) fn queue(&mut self, replicas: &mut Replicas, write: Write) {
         let queued_bytes = &replicas.context().mailbox.queued_bytes;
         let _before = queued_bytes.fetch_sub(write.batch.bytes().len(), Ordering::Relaxed);
-        if write.options.transaction.is_none() {
+        if write.options.is_disk_full && !is_committed(replicas, &write) {
+            replicas
+                .acks()
+                .complete(write.id, Err(ReplicationError::DiskFull));
+        } else if write.options.transaction.is_none() {
             self.queued.push(write);
         } else {
             self.queued.extend(self.enlisting.admit(replicas, write));
@@ -111,6 +116,11 @@ impl Writes {
     pub(super) fn held_may_block(&self, replicas: &Replicas) -> bool {
         self.held.partitions().any(|p| may_block(replicas, *p))
     }
+}
+
+fn is_committed(replicas: &Replicas, write: &Write) -> bool {
+    let replica = replicas.logs().get(write.partition);
+    replica.is_some_and(|replica| replica.core.is_committed(&write.batch))
 }
 
 fn prepare_new_logs(replicas: &Replicas, writes: &[Write]) {

@@ -231,3 +231,18 @@ async fn a_cleaner_that_fails_says_so_until_it_succeeds() {
     vfs.heal();
     until("it succeeds", || node.cleaner_fault().is_none()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_acknowledges_only_the_retry_of_a_committed_batch() {
+    let cluster = Cluster::start(Durability::Fsync, 2).await;
+    let _done = cluster.produce(1, idempotent(0), Acks::All).await.unwrap();
+    cluster.stores[&broker(1)].set_room(room(49));
+    until("the disk is full", || !cluster.node(1).takes_records()).await;
+
+    let retried = cluster.produce(1, idempotent(0), Acks::All).await;
+    assert_eq!(retried.unwrap().base_offset, at(0));
+    let fresh = cluster.produce(1, idempotent(1), Acks::All).await;
+    assert_eq!(fresh.unwrap_err(), ReplicationError::DiskFull);
+    let status = cluster.node(1).status(cluster.partition).unwrap();
+    assert_eq!(status.log_end, at(1));
+}
