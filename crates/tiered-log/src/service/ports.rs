@@ -136,6 +136,8 @@ pub struct LocalLog {
     pub offsets: Range<Offset>,
     /// The end of the records that it knows to be committed.
     pub high_watermark: Offset,
+    /// Whether it leads, but refuses all writes because it has lost the cluster.
+    pub is_isolated: bool,
     /// Its size.
     pub bytes: u64,
 }

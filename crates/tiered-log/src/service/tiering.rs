@@ -62,9 +62,11 @@ fn plan(bucket: Bucket<'_>, memos: &mut Memos) -> Vec<Work> {
                 .entry(id)
                 .or_insert_with(|| before.remove(&id).unwrap_or_default());
             let led = facts(bucket, &*state, &policy, id, &log);
+            let committed = log.offsets.start..log.high_watermark;
+            let answers = led.is_some() && !log.is_isolated;
             let retriable_from =
                 memo.retries
-                    .observe(now, log.high_watermark, led.is_some(), options.retry_window);
+                    .observe(now, committed, answers, options.retry_window);
             recent.insert(id, retriable_from);
             let Some((epoch, facts)) = led else {
                 memo.follow();

@@ -4,6 +4,7 @@
 //! counts from the commit, and a new leader gives the producers time to find it.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::{MonoTime, Offset};
@@ -17,36 +18,38 @@ pub(crate) struct RetryWindow {
     /// Earlier high watermarks, oldest first. A follower notes them too, so that frequent
     /// elections do not keep records on the disks.
     marks: VecDeque<(MonoTime, Offset)>,
-    leads_since: Option<MonoTime>,
+    answers_since: Option<MonoTime>,
 }
 
 impl RetryWindow {
-    /// Notes the replica's state, and returns the offset from which its batches may still be retried.
+    /// Notes the replica's committed offsets, and returns the offset from which its batches may still be retried.
+    /// `answers` is whether it leads the partition and answers producers.
     pub(crate) fn observe(
         &mut self,
         now: MonoTime,
-        high_watermark: Offset,
-        is_leader: bool,
+        committed: Range<Offset>,
+        answers: bool,
         window: Duration,
     ) -> Offset {
         let step = window / STEPS;
         let is_recent = |(at, _): &(MonoTime, Offset)| now.since(*at) < step;
         if !self.marks.back().is_some_and(is_recent) {
-            self.marks.push_back((now, high_watermark));
+            self.marks.push_back((now, committed.end));
         }
         let is_old = |(at, _): &&(MonoTime, Offset)| now.since(*at) >= window;
         let old = self.marks.iter().take_while(is_old).count();
         self.marks.drain(..old.saturating_sub(1));
 
-        if !is_leader {
-            self.leads_since = None;
-            return Offset::ZERO;
+        // No result lies below the log start. A batch that is gone already would hold back all later ones.
+        if !answers {
+            self.answers_since = None;
+            return committed.start;
         }
-        if now.since(*self.leads_since.get_or_insert(now)) < step {
-            return Offset::ZERO;
+        if now.since(*self.answers_since.get_or_insert(now)) < step {
+            return committed.start;
         }
         let oldest = self.marks.front().filter(is_old);
-        oldest.map_or(Offset::ZERO, |(_, committed)| *committed)
+        oldest.map_or(committed.start, |(_, end)| committed.start.max(*end))
     }
 }
 
@@ -56,7 +59,7 @@ mod tests {
 
     fn observe(window: &mut RetryWindow, secs: u64, committed: i64, is_leader: bool) -> i64 {
         let now = MonoTime::default() + Duration::from_secs(secs);
-        let committed = Offset::new(committed).unwrap();
+        let committed = Offset::ZERO..Offset::new(committed).unwrap();
         window
             .observe(now, committed, is_leader, Duration::from_secs(300))
             .get()
@@ -85,9 +88,19 @@ mod tests {
 
     #[test]
     fn an_empty_window_keeps_nothing() {
-        let committed = Offset::new(7).unwrap();
-        let from =
-            RetryWindow::default().observe(MonoTime::default(), committed, true, Duration::ZERO);
-        assert_eq!(from, committed);
+        let end = Offset::new(7).unwrap();
+        let mut window = RetryWindow::default();
+        let from = window.observe(MonoTime::default(), Offset::ZERO..end, true, Duration::ZERO);
+        assert_eq!(from, end);
+    }
+
+    #[test]
+    fn a_deleted_batch_holds_nothing_back() {
+        let [start, end] = [5, 7].map(|offset| Offset::new(offset).unwrap());
+        for answers in [false, true] {
+            let mut window = RetryWindow::default();
+            let from = window.observe(MonoTime::default(), start..end, answers, Duration::MAX);
+            assert_eq!(from, start);
+        }
     }
 }

@@ -18,6 +18,7 @@ use crate::sync::lock;
 const APPEND_DEADLINE: Duration = Duration::from_secs(30);
 
 pub(super) struct NodeLogs<'a> {
+    node: &'a ClusterCoordinator,
     logs: &'a ReplicationManager,
     attachment: &'a Attachment,
 }
@@ -25,6 +26,7 @@ pub(super) struct NodeLogs<'a> {
 impl<'a> NodeLogs<'a> {
     pub(super) fn of(node: &'a ClusterCoordinator) -> Option<Self> {
         Some(Self {
+            node,
             logs: node.replicas().manager()?,
             attachment: &node.replicas().attachment,
         })
@@ -51,6 +53,7 @@ impl Logs for NodeLogs<'_> {
         log.leader_epoch = status.leader_epoch;
         log.offsets = status.log_start..status.log_end;
         log.high_watermark = status.high_watermark;
+        log.is_isolated = self.node.is_isolated_leader(id);
         log.bytes = status.size_bytes;
         Some(log)
     }

@@ -364,6 +364,7 @@ impl Logs for TestNode {
             leader_epoch: EPOCH,
             high_watermark: offsets.end,
             offsets,
+            is_isolated: false,
             bytes: 0,
         })
     }
