@@ -18,7 +18,8 @@ HOST = "127.0.0.1"
 NODES = (1, 2, 3)
 START_SECONDS = 300
 # Below the ephemeral range, so that no outgoing connection takes the port of a stopped broker.
-PORTS = range(10_000, 30_000)
+# The archives of released data need their stored ports, which lie below 10,300.
+PORTS = range(10_300, 30_000)
 _given_out: set[int] = set()
 
 
