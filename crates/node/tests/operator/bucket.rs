@@ -68,11 +68,12 @@ async fn an_outage_that_fills_the_disk_loses_nothing_and_ends_by_itself() {
         prefix: crate::faults::SMALL_DISK.map(Into::into).into(),
         ..Site::plain(Ports::free().unwrap())
     }];
-    let node = standalone_of(
-        options,
-        &format!("bucket: {{directory: {}}}", bucket.display()),
-    )
-    .await;
+    // A disk needs room for the records of the retry window. This one lacks it for the default.
+    let setting = format!(
+        "bucket: {{directory: {}, retry_window_secs: 10}}",
+        bucket.display()
+    );
+    let node = standalone_of(options, &setting).await;
     let (ok, admin) = (
         |line: &str| success(on(&node, line, "")),
         node.node(0).ports.admin,
