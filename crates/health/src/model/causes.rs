@@ -58,6 +58,8 @@ causes! {
     /// The node resumes without a restart once there is space. Any one of these steps frees some.
     DiskFull = "disk_full", [
         "Enlarge the disk, or delete a topic with `rivven-node topic delete TOPIC`.",
+        "Keep less of a tiered topic on the disks with `rivven-node topic alter TOPIC --set local.retention.ms=1h`. Its \
+         records stay in the bucket, from which the next two steps would delete them.",
         "Delete a topic's old records once with `rivven-node topic delete-records TOPIC --older-than 7d`.",
         "Shorten a topic's retention with `rivven-node topic alter TOPIC --set retention.ms=7d`. For all topics \
          without a retention of their own, run `rivven-node cluster config set retention.ms=7d`.",

@@ -36,6 +36,21 @@ def _tier(operator: Operator) -> None:
         wait_until_tiered(operator, "history")
 
 
+@remedy("disk_full")
+def full_disk_local_retention(stage: Stage) -> None:
+    numbers = range(4000)
+    nodes = _node(stage)
+    nodes.use_small_disk(1)
+    with operating(stage, nodes) as operator:
+        operator.create("history", 1, {"remote.storage.enable": "true", "retention.ms": "-1"})
+        operator.write(large("history", numbers))
+        nodes.fill_disk(1, 6 << 20)
+        advice = operator.finds("disk_full")
+        advice.follow("topic alter TOPIC --set local.retention.ms=1h", TOPIC="history")
+        advice.ends()
+        operator.expect_numbers("history", numbers)
+
+
 def _meet_the_damage(stage: Stage, operator: Operator) -> Advice:
     reader = f"topic consume history --from-beginning --until-end -b {operator.ours.bootstrap}"
     stage.processes.start([stage.node_program, *reader.split()], stage.folder / "reader.log")
