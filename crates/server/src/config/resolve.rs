@@ -121,7 +121,11 @@ pub(super) fn advertise_wildcards(layers: &mut Layers<'_>) {
         else {
             continue;
         };
-        let is_unused = listen_key == "quic_addr" && layers.text("transport") != Some("quic");
+        let is_unused = match listen_key {
+            "client_addr" => has_listeners(layers),
+            "quic_addr" => layers.text("transport") != Some("quic"),
+            _ => false,
+        };
         let (Ok(wildcard), None, false) = (
             listen.host().parse::<IpAddr>(),
             layers.value(key),
@@ -165,6 +169,11 @@ pub(super) fn advertise_wildcards(layers: &mut Layers<'_>) {
     if let Some(setting) = layers.settings.get_mut("listeners") {
         setting.value = listeners;
     }
+}
+
+fn has_listeners(layers: &Layers<'_>) -> bool {
+    let listeners = layers.value("listeners").and_then(|value| value.as_array());
+    listeners.is_some_and(|listeners| !listeners.is_empty())
 }
 
 /// Chooses the address to advertise for a wildcard, and tells the operator. Also returns the reason.

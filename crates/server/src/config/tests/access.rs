@@ -175,6 +175,14 @@ fn a_wrong_listener_is_refused_with_its_line() {
 }
 
 #[test]
+fn a_wildcard_beside_listeners_is_refused_without_blaming_a_derived_key() {
+    let keys = [SECURE, TLS, "client_addr: '0.0.0.0:2'"];
+    let error = Site::new().load(&keys).err().unwrap();
+    assert!(error.contains("cluster.client_addr: cannot be"), "{error}");
+    assert!(!error.contains("advertised_client_addr"), "{error}");
+}
+
+#[test]
 fn protection_that_would_not_hold_is_refused() {
     let site = Site::new();
     let enforce = "access: { acls: enforce, admin_user_file: root.credentials }";
