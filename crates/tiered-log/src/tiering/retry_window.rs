@@ -31,6 +31,12 @@ impl RetryWindow {
         answers: bool,
         window: Duration,
     ) -> Offset {
+        // New batches reuse the offsets after a truncation, so earlier marks would make them look old.
+        // All marks go, because the log may have grown again since.
+        if self.marks.iter().any(|(_, end)| *end > committed.end) {
+            self.marks.clear();
+        }
+
         let step = window / STEPS;
         let is_recent = |(at, _): &(MonoTime, Offset)| now.since(*at) < step;
         if !self.marks.back().is_some_and(is_recent) {
@@ -84,6 +90,17 @@ mod tests {
         assert_eq!(observe(&mut window, 1_061, 10, true), 10);
         assert_eq!(observe(&mut window, 1_062, 10, false), 0);
         assert_eq!(observe(&mut window, 1_063, 10, true), 0);
+    }
+
+    #[test]
+    fn a_batch_that_replaces_truncated_ones_stays_for_a_whole_window() {
+        let mut window = RetryWindow::default();
+        assert_eq!(observe(&mut window, 0, 21, true), 0);
+        assert_eq!(observe(&mut window, 1_000, 5_000, true), 21);
+        // The log was truncated to 20, and has five new records.
+        assert_eq!(observe(&mut window, 2_000, 25, true), 0);
+        assert_eq!(observe(&mut window, 2_299, 25, true), 0);
+        assert_eq!(observe(&mut window, 2_300, 25, true), 25);
     }
 
     #[test]
