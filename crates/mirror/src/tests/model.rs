@@ -8,6 +8,10 @@ use super::*;
 
 const BUSY_EPISODES: usize = 80;
 const MAX_EPISODES: usize = 2_000;
+/// In some histories the copier rests during these episodes, so that it is still behind when the source has become quiet.
+const STALLED_EPISODES: std::ops::Range<usize> = BUSY_EPISODES - 10..BUSY_EPISODES + 20;
+/// In those histories the job ends in this episode. Otherwise its waiting offsets would prevent the promotion too.
+const LAST_JOB_EPISODE: usize = BUSY_EPISODES - 30;
 
 /// The source's clients and faults.
 struct Story {
@@ -22,6 +26,7 @@ struct Story {
     outputs: BTreeMap<Offset, Offset>,
     committed: Option<Offset>,
     is_marker_due: bool,
+    has_job_ended: bool,
     /// When a cleaning first saw each offset of the table.
     cleaned: BTreeMap<i64, Duration>,
 }
@@ -43,7 +48,7 @@ impl Story {
         match self.rng.below(100) {
             0..25 => self.write(INPUT, records(1 + u64::from(key % 3), &value)),
             25..50 => self.write(TABLE, keyed(key % 12, (choice < 160).then_some(&value))),
-            50..70 => self.advance_job(&value),
+            50..70 if !self.has_job_ended => self.advance_job(&value),
             70..82 => source.elect(any, Offset::MAX).unwrap(),
             82..86 if self.loses_records && any != OUTPUT => {
                 let end = self.recent(any).max(self.settled[&any]);
@@ -133,6 +138,7 @@ fn play(seed: u64) -> u64 {
         max_rate: None,
     };
     let (loses_records, pauses) = (seed & 1 == 1, seed & 2 == 2);
+    let stalls = seed & 8 == 8;
     let mut story = Story {
         world: world.clone(),
         rng,
@@ -143,6 +149,7 @@ fn play(seed: u64) -> u64 {
         outputs: BTreeMap::new(),
         committed: None,
         is_marker_due: false,
+        has_job_ended: false,
         cleaned: BTreeMap::new(),
     };
     // No partition here is stuck for good, so the offsets must wait for each one, however the clock jumps.
@@ -154,7 +161,8 @@ fn play(seed: u64) -> u64 {
     let (mut running, mut report, mut resyncs) = (start(), Report::default(), 0);
     for episode in 0..MAX_EPISODES {
         let is_busy = episode < BUSY_EPISODES;
-        if !is_busy && story.is_marker_due {
+        story.has_job_ended = !is_busy || stalls && episode > LAST_JOB_EPISODE;
+        if story.has_job_ended && story.is_marker_due {
             story.advance_job("");
         }
         if story.rng.below(20) == 0 {
@@ -185,13 +193,12 @@ fn play(seed: u64) -> u64 {
                 drop(link.promote().await);
             }
         };
-        story.interleave(
-            vec![
-                Box::pin(operator),
-                Box::pin(async { _ = copier.round().await }),
-            ],
-            is_busy,
-        );
+        let mut tasks: Vec<BoxFuture<'_, ()>> = vec![Box::pin(operator)];
+        let is_stalled = stalls && STALLED_EPISODES.contains(&episode);
+        if !is_stalled {
+            tasks.push(Box::pin(async { _ = copier.round().await }));
+        }
+        story.interleave(tasks, is_busy);
         if report.cut_over.is_some() {
             world.source.fail(0, 0);
             for id in [INPUT, OUTPUT, TABLE] {
