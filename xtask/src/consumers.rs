@@ -4,6 +4,7 @@ mod node;
 mod origin;
 mod raft_processes;
 mod running;
+mod store_processes;
 
 use std::path::Path;
 use std::process::Command as Process;
@@ -120,6 +121,8 @@ fn run_examples(
         let program = Programs::build(build.args(["build", "--quiet"]))?.path(&name)?;
         if name == raft_processes::EXAMPLE {
             raft_processes::check(&program, folder)?;
+        } else if name == store_processes::EXAMPLE {
+            store_processes::check(&program, folder)?;
         } else {
             Running::start(Process::new(program).current_dir(folder))?.succeeds(EXAMPLE_TIMEOUT)?;
         }

@@ -20,7 +20,7 @@ impl DiskState for Store {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arg = |n| std::env::args().nth(n).ok_or("NAME ADDRESS DIR FOUNDERS");
-    let secret = std::env::var("STORE_SECRET")?;
+    let secret = std::env::var("STORE_SECRET").or(Err("set STORE_SECRET"))?;
     let founders = InitialMember::parse_list(&arg(4)?)?;
     let mut config = RaftNodeConfig::default().wan();
     config.node_id = arg(1)?;
