@@ -7,7 +7,7 @@ use rivven_metadata::{CutLog, CutOffset, LinkAction, LinkCut};
 use rivven_mirror::{Cut, CutPoint, CutState, Group, GroupKind, MirrorError, Offsets};
 
 use super::NodeSink;
-use crate::cuts::{ends_of_cluster, logs_of};
+use crate::cuts::{LedEnds, ends_of_cluster, logs_of};
 use crate::shared::{Result, act, is_upgraded, name_of};
 
 pub(super) fn load(sink: &NodeSink) -> CutState {
@@ -68,7 +68,8 @@ pub(super) async fn save(sink: &NodeSink, new: CutState) -> Result<bool> {
     let committed = ends_of_cluster(&sink.node, &state, points.keys().copied()).await;
     let mut logs = Vec::new();
     for (id, point) in points {
-        let Some(own) = committed.get(&id).filter(|own| own.end >= point.end) else {
+        let has_all = |own: &&LedEnds| own.start <= point.start && point.end <= own.end;
+        let Some(own) = committed.get(&id).filter(has_all) else {
             return Ok(false);
         };
         let mut log = CutLog::default();

@@ -130,6 +130,7 @@ fn can_be_copied(cut: &Cut, view: &View) -> bool {
     };
     is_described
         && !cut.logs.iter().any(is_left_out)
+        && !is_deleted_here(cut, view)
         && view.known().all(|(id, it)| {
             let point = cut.logs.get(&id).copied().unwrap_or_default();
             let lost = it.checkpoint.overtaken.clone().unwrap_or_default();
@@ -139,9 +140,29 @@ fn can_be_copied(cut: &Cut, view: &View) -> bool {
         })
 }
 
-/// Leaves only what the link copies. A partition that did not exist at the cut was empty.
+/// Whether the copy has followed a deletion of the source past a log's end at the cut, or past a group's offset.
+/// Only a stored cut holds back deletions, so that can happen while the sink has none.
+fn is_deleted_here(cut: &Cut, view: &View) -> bool {
+    let is_deleted = |id: &PartitionId, offset: Offset| {
+        let (Some(point), Some(it)) = (cut.logs.get(id), view.sound(*id)) else {
+            return false;
+        };
+        (point.start..it.log.start.min(it.source.start)).contains(&offset)
+    };
+    let mut offsets = cut.groups.iter().flat_map(|group| &group.offsets);
+    cut.logs.iter().any(|(id, point)| is_deleted(id, point.end))
+        || offsets.any(|(id, offset)| is_deleted(id, *offset))
+}
+
+/// Leaves only what the link copies, and the copy has. A partition that did not exist at the cut was empty.
 pub(super) fn confine(mut cut: Cut, config: &LinkConfig, view: &View) -> Cut {
-    let point = |id: &PartitionId| (*id, cut.logs.get(id).copied().unwrap_or_default());
+    let point = |id: &PartitionId| {
+        let mut point = cut.logs.get(id).copied().unwrap_or_default();
+        if let Some(it) = view.sound(*id) {
+            point.start = point.start.max(it.log.start.min(point.end));
+        }
+        (*id, point)
+    };
     cut.logs = view.partitions.keys().map(point).gather();
     cut.unknown.clear();
     cut.groups.retain_mut(|group| {

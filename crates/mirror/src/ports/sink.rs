@@ -160,7 +160,7 @@ pub trait Sink: Send + Sync {
         Box::pin(async { Ok(CutState::Unavailable) })
     }
 
-    /// Replaces the cut. Returns `false` if its records are not all durable yet.
+    /// Replaces the cut. Returns `false` if its records are not all durable yet, or if some are deleted already.
     ///
     /// The sink must stay able to go back to a stored cut. So it must not delete records from a
     /// [`crate::CutPoint::start`] on, nor compact them from [`crate::CutPoint::stable`] on.

@@ -407,6 +407,11 @@ impl Sink for MemorySink {
         self.0.call(move |state| {
             if let CutState::Stored(cut) = &cut {
                 for (id, point) in &cut.logs {
+                    if state.mirror(*id)?.log.start > point.start {
+                        return Ok(false);
+                    }
+                }
+                for (id, point) in &cut.logs {
                     state.mirror(*id)?.log.trim(point.start);
                 }
             }

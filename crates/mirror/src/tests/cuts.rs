@@ -73,6 +73,55 @@ fn a_cut_whose_records_were_deleted_before_the_copy_had_them_is_not_stored() {
     }
 }
 
+/// The link's first cut waits for the output, while the copy of the input follows a deletion up to 20.
+fn deletion_before_the_first_cut(offset_at_cut: i64) -> (World, Running) {
+    let w = World::new();
+    w.source.offer_cuts();
+    w.write(INPUT, records(100, "a"));
+    transact(&w, offset_at_cut);
+    let mut link = w.start();
+    link.copy(|id| id == INPUT);
+    w.write(INPUT, records(1, "later"));
+    w.source.put_group(group("job", INPUT, 30));
+    w.source.delete_records(INPUT, at(20)).unwrap();
+    copy_briefly(&mut link, |id| id == INPUT);
+    assert_eq!(w.log(INPUT).start, at(20));
+    (w, link)
+}
+
+/// Copies for a second, which is too short for a later cut to become due.
+fn copy_briefly(link: &mut Running, is_mine: impl Fn(PartitionId) -> bool) {
+    let topics = link.sync().topics;
+    link.copier.assign(&topics, is_mine);
+    for _ in 0..10 {
+        link.clock.advance(SECOND / 10);
+        run(link.copier.round());
+    }
+    link.sync();
+}
+
+#[test]
+fn a_cut_is_not_stored_if_the_copy_has_deleted_input_that_a_group_needs_again() {
+    let (w, mut link) = deletion_before_the_first_cut(10);
+    copy_briefly(&mut link, |_| true);
+    assert_eq!(run(w.sink.cut()), Ok(CutState::Awaited));
+    link.settle();
+    run(link.link.fail_over_at_cut()).unwrap();
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(30)));
+}
+
+#[test]
+fn a_deletion_that_no_group_misses_is_no_defect_of_the_cut() {
+    let (w, mut link) = deletion_before_the_first_cut(25);
+    copy_briefly(&mut link, |_| true);
+    w.source.fail(100, 0);
+    let notices = link.sync().notices;
+    let is_failed_call = |notice| matches!(notice, &Notice::Failed { .. });
+    assert!(notices.iter().all(is_failed_call), "{notices:?}");
+    run(link.link.fail_over_at_cut()).unwrap();
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(25)));
+}
+
 #[test]
 fn there_is_no_way_back_without_a_cut() {
     let w = World::new();

@@ -123,6 +123,12 @@ impl Story {
     }
 }
 
+fn lacks_copy(world: &World, topic: &TopicName) -> bool {
+    let all = [("input", INPUT), ("output", OUTPUT), ("table", TABLE)];
+    all.iter()
+        .any(|(name, id)| *name == topic.as_str() && world.sink.batches(*id).is_err())
+}
+
 /// Returns how often a partition was resynced.
 fn play(seed: u64) -> u64 {
     let (world, mut rng) = (World::new(), Rng::new(seed));
@@ -178,6 +184,7 @@ fn play(seed: u64) -> u64 {
                     Notice::Diverged { topic, .. } if loses_records => topic,
                     Notice::Stale { topic, .. } if pauses => topic,
                     Notice::OffsetBeyondEnd { .. } if loses_records => continue,
+                    Notice::NoCopy { topic } if lacks_copy(&world, topic) => continue,
                     Notice::Failed { .. }
                     | Notice::CutFailed { .. }
                     | Notice::Resyncing { .. }
