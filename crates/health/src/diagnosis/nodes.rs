@@ -89,10 +89,10 @@ fn storage(node: &NodeFacts, report: &NodeReport) -> Option<Finding> {
         format!(" ({} of {} free)", ByteSize(free), ByteSize(total))
     });
     let message = format!("The disk of {name} is full{space}, so it refuses records.");
-    let mut action =
-        "Free space: enlarge the disk, delete topics, shorten their retention, or move \
-                      partitions away."
-            .to_owned();
+    let mut action = "Free space: enlarge the disk, delete topics, shorten their retention, or \
+                      move partitions away. For a tiered topic, shorten only local.retention.ms, \
+                      which keeps its history."
+        .to_owned();
     if failed.is_some() {
         action += &format!(" Then restart {name}.");
     }
