@@ -186,7 +186,7 @@ pub(super) async fn mixture(run: &Arc<Run>, rng: &mut Rng) -> Option<()> {
             0 => run.lose(lost),
             1 => run.start(SPARE).await,
             2 => run.ctx.cluster().nodes[slow].slow_disk(500 + rng.below(2_000)),
-            3 => run.shrink_disk(small, 60 + rng.below(20)),
+            3 => run.resize_disk(small, 60 + rng.below(20)),
             _ => lose_messages(Arc::clone(&run.ctx), lossy, 25, up_to(rng, 20)).await,
         }
         run.pass(up_to(rng, 12)).await?;

@@ -40,7 +40,7 @@ pub(super) async fn new_node(run: &Run) -> Option<()> {
 /// The only node of the second rack has a replica of every partition, and a small disk.
 pub(super) async fn full_rack(run: &Run, rng: &mut Rng) -> Option<()> {
     let full = NODES - 1;
-    run.shrink_disk(full, 82 + rng.below(7));
+    run.resize_disk(full, 82 + rng.below(7));
     run.expect_status(
         "status says that the racks hold relief back",
         MOVING,
@@ -48,13 +48,17 @@ pub(super) async fn full_rack(run: &Run, rng: &mut Rng) -> Option<()> {
     )
     .await?;
     nothing_has_moved(run, "relief keeps the racks while the disk has space")?;
-    run.shrink_disk(full, 91 + rng.below(2));
+    run.resize_disk(full, 91 + rng.below(2));
     come_to_rest(run).await?;
     let (room, broker) = (run.room(full)?, run.broker(full)?);
     let is_relieved = room.free * 100 >= room.total * 10;
     run.require("a full disk is relieved", is_relieved, || {
         format!("{room:?}")
     })?;
+    // A replica would now fit below the hard limit, but would bring the disk close to the next relief.
+    run.resize_disk(full, 70);
+    run.seen().rested = None;
+    come_to_rest(run).await?;
     let copies = run.seen().copies.clone();
     let is_final = copies.iter().all(|copy| copy.to != broker);
     run.require("no replica moves back", is_final, || format!("{copies:?}"))

@@ -47,7 +47,7 @@ pub(super) async fn lost_node(run: &Run, rng: &mut Rng) -> Option<()> {
 pub(super) async fn lost_node_without_space(run: &Run, rng: &mut Rng) -> Option<()> {
     let [lost, others @ ..] = shuffled(rng);
     for n in others {
-        run.shrink_disk(n, 85 + rng.below(3));
+        run.resize_disk(n, 85 + rng.below(3));
     }
     run.lose(lost);
     run.pass(REPAIR_DELAY * 2).await?;

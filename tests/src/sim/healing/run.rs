@@ -196,8 +196,8 @@ impl Run {
         self.ctx.cluster().nodes[n].disk.room(LOGS.as_ref()).ok()?
     }
 
-    /// Shrinks the disk of node `n`, so that `percent` of it is in use.
-    pub(super) fn shrink_disk(&self, n: usize, percent: u64) {
+    /// Resizes the disk of node `n`, so that `percent` of it is in use.
+    pub(super) fn resize_disk(&self, n: usize, percent: u64) {
         let node = &mut self.ctx.cluster().nodes[n];
         node.resize_disk(node.disk.used_bytes() * 100 / percent);
     }
