@@ -26,7 +26,10 @@ LIMIT_SECONDS = 300
 LEAVES_THE_DISKS = "--set remote.storage.enable=true --set local.retention.ms=30s"
 TIERED = f"{LEAVES_THE_DISKS} --set segment.ms=30s --set retention.ms={RETENTION_SECONDS}s"
 COMPACTED = "--set cleanup.policy=compact --set segment.ms=30s --set max.compaction.lag.ms=60s"
-TOPICS = {INPUT: TIERED, OUTPUT: TIERED, TABLE: COMPACTED}
+# Compaction keeps the markers of transactions this long. With the default of a day, the table and
+# its backups would grow throughout the run.
+MARKERS_EXPIRE = f"--set delete.retention.ms={RETENTION_SECONDS}s"
+TOPICS = {INPUT: TIERED, OUTPUT: TIERED, TABLE: f"{COMPACTED} {MARKERS_EXPIRE}"}
 
 
 def key(number: int) -> bytes:
