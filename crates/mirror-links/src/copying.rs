@@ -7,7 +7,7 @@ use std::time::Duration;
 use rivven_core_types::{
     BrokerId, Gather as _, LeaderEpoch, LogIndex, PartitionId, Unpoisoned as _,
 };
-use rivven_metadata::{LinkCut, MirrorLink};
+use rivven_metadata::MirrorLink;
 use rivven_mirror::{Copier, CopierConfig, Ports, Topic};
 
 use crate::host::Node;
@@ -38,8 +38,8 @@ struct Assignment {
     max_bytes: usize,
     /// This node's share of the link's rate.
     node_rate: Option<u64>,
-    /// A cut holds back deletions. Once it has gone, a new fetcher makes them.
-    has_cut: bool,
+    /// A cut holds back deletions, and so does the wait for one. Once that ends, a new fetcher makes them.
+    holds_deletions: bool,
 }
 
 /// Runs until the node stops.
@@ -155,7 +155,7 @@ async fn assign(
         .map(|one| Assignment {
             max_bytes,
             node_rate,
-            has_cut: matches!(state.mirrors().cut(link), Some(LinkCut::Stored(_))),
+            holds_deletions: state.mirrors().cut(link).is_some(),
             ..one
         })
         .collect()

@@ -8,7 +8,7 @@ use rivven_core_types::{
     BrokerId, Bytes, Gather as _, LeaderEpoch, Offset, PartitionId, Unpoisoned as _,
 };
 use rivven_isr::{FetchPartition, ReadRequest, ReplicationManager};
-use rivven_metadata::{ClusterState, LinkAction};
+use rivven_metadata::{ClusterState, LinkAction, LinkCut};
 use rivven_mirror::{Answers, Append, Fetched, LocalLog, MirrorError};
 
 use super::{NodeSink, User};
@@ -165,6 +165,9 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
     let Ok(manager) = manager(&sink.node) else {
         return answers;
     };
+    // The cuts that wait for their records are not in the metadata, so any record may belong to one.
+    let awaits_cut = state.mirrors().cut(sink.link) == Some(LinkCut::Awaited);
+    let keeps_all = awaits_cut && manager.takes_records();
     let (mut copies, mut starts) = (BTreeMap::new(), BTreeMap::new());
     for (id, append) in appends {
         match described(sink, &state, id) {
@@ -172,7 +175,11 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
                 copies.insert(local, (epoch, append.batches));
                 // The groups of the link's cut may still need records that the source has deleted since.
                 let needed = state.mirrors().cut_log(local).map(|log| log.start);
-                let start = append.start.min(needed.unwrap_or(Offset::MAX));
+                let start = match needed {
+                    Some(needed) => append.start.min(needed),
+                    None if keeps_all => Offset::ZERO,
+                    None => append.start,
+                };
                 starts.insert(local, (id, epoch, start));
             }
             Err(error) => drop(answers.insert(id, Err(error))),

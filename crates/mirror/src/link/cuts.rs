@@ -1,6 +1,7 @@
 //! Decides when to ask the source for a cut, which one the sink stores, and what going back to it changes.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use rivven_core_types::{Gather as _, MonoTime, Offset, PartitionId, wire};
@@ -17,6 +18,10 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const MAX_WAITING: usize = 64;
 /// A stored cut holds back deletions and compaction, so it is given up if none can replace it for this long.
 const PATIENCE: Duration = Duration::from_secs(10 * 60);
+/// A promotion that lacks only deletions waits this long for the next cut, which would release them.
+const PROMOTION_PATIENCE: Duration = Duration::from_secs(10);
+/// Then the deletions go ahead for this long.
+const RELEASE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Cuts {
@@ -30,6 +35,11 @@ pub(super) struct Cuts {
     /// Why the last request has failed.
     pub(super) error: Option<MirrorError>,
     blocked_since: Option<MonoTime>,
+    /// From the first to the last time that the source has removed records of a waiting cut, since one was stored.
+    losses: Option<Range<MonoTime>>,
+    /// When a promotion first lacked only deletions, since a cut was stored.
+    promotion_since: Option<MonoTime>,
+    released_until: MonoTime,
 }
 
 /// What to store next.
@@ -60,6 +70,16 @@ impl Cuts {
     pub(super) fn forget(&mut self) {
         self.waiting.clear();
         self.is_current = false;
+        self.losses = None;
+        self.promotion_since = None;
+        self.released_until = MonoTime::default();
+    }
+
+    /// Lets the deletions go ahead for a while, unless a cut releases them soon.
+    pub(super) fn release_deletions(&mut self, now: MonoTime) {
+        if now.since(*self.promotion_since.get_or_insert(now)) >= PROMOTION_PATIENCE {
+            self.released_until = now + RELEASE;
+        }
     }
 
     pub(super) fn take(&mut self, answer: Result<Option<Cut>, MirrorError>, now: MonoTime) {
@@ -85,8 +105,12 @@ impl Cuts {
     pub(super) fn next(&mut self, view: &View, is_stuck: bool, now: MonoTime) -> Next {
         let count = self.waiting.len();
         self.waiting.retain(|cut| can_be_copied(cut, view));
+        let has_lost_one = self.waiting.len() < count;
+        self.note_losses(has_lost_one, now);
+        // This is no reason to give up: the sink keeps the records of later cuts while it awaits one.
+        self.waiting.retain(|cut| !is_deleted_here(cut, view));
         self.is_current &= self.waiting.len() == count;
-        let is_blocked = is_stuck || self.error.is_some() || self.waiting.len() < count;
+        let is_blocked = is_stuck || self.error.is_some() || has_lost_one;
         let is_copied = |cut: &Cut| {
             let has = |id: &PartitionId| {
                 let end = cut.logs.get(id).map_or(Offset::ZERO, |point| point.end);
@@ -104,14 +128,22 @@ impl Cuts {
         } else if !self.waiting.is_empty() || self.is_current {
             self.blocked_since = None;
         }
-        let has_given_up = self
-            .blocked_since
-            .is_some_and(|since| now.since(since) >= PATIENCE);
+        let is_long = |time: &Range<MonoTime>| time.end.since(time.start) >= PATIENCE;
+        let blocked = self.blocked_since.map(|since| since..now);
+        let has_given_up = blocked.iter().chain(&self.losses).any(is_long);
         match self.is_offered {
-            _ if has_given_up => Next::Unavailable,
+            _ if has_given_up || now < self.released_until => Next::Unavailable,
             Some(true) => Next::Awaited,
             Some(false) => Next::Unavailable,
             None => Next::Nothing,
+        }
+    }
+
+    /// A copy that the source keeps overtaking always has a cut that waits, and reaches none.
+    fn note_losses(&mut self, has_lost_one: bool, now: MonoTime) {
+        self.losses.take_if(|time| now.since(time.end) >= PATIENCE);
+        if has_lost_one {
+            self.losses.get_or_insert(now..now).end = now;
         }
     }
 
@@ -119,6 +151,8 @@ impl Cuts {
     pub(super) fn stored(&mut self) {
         self.waiting.pop_front();
         self.blocked_since = None;
+        self.losses = None;
+        self.promotion_since = None;
     }
 }
 
@@ -130,34 +164,32 @@ fn can_be_copied(cut: &Cut, view: &View) -> bool {
     };
     is_described
         && !cut.logs.iter().any(is_left_out)
-        && !is_deleted_here(cut, view)
         && view.known().all(|(id, it)| {
             let point = cut.logs.get(&id).copied().unwrap_or_default();
             let lost = it.checkpoint.overtaken.clone().unwrap_or_default();
             let lacks_records = lost.start.max(point.start) < lost.end.min(point.end);
-            let is_compacted_away = point.start < point.end && point.end < it.checkpoint.whole_from;
+            // An unclean election may have taken the source's end back.
+            let whole_from = it.checkpoint.whole_from.min(it.source.end);
+            let is_compacted_away = point.start < point.end && point.end < whole_from;
             point.end <= it.source.end && !lacks_records && !is_compacted_away
         })
 }
 
-/// Whether the copy has followed a deletion of the source past a log's end at the cut, or past a group's offset.
-/// Only a stored cut holds back deletions, so that can happen while the sink has none.
+/// Whether the copy has followed a deletion that the source made after the cut. A job may have read those records
+/// since. Going back to the cut would set its output aside, and it could not read them again.
 fn is_deleted_here(cut: &Cut, view: &View) -> bool {
-    let is_deleted = |id: &PartitionId, offset: Offset| {
-        let (Some(point), Some(it)) = (cut.logs.get(id), view.sound(*id)) else {
-            return false;
-        };
-        (point.start..it.log.start.min(it.source.start)).contains(&offset)
-    };
-    let mut offsets = cut.groups.iter().flat_map(|group| &group.offsets);
-    cut.logs.iter().any(|(id, point)| is_deleted(id, point.end))
-        || offsets.any(|(id, offset)| is_deleted(id, *offset))
+    view.known().any(|(id, it)| {
+        let point = cut.logs.get(&id).copied().unwrap_or_default();
+        let first_record = it.log.start.max(it.checkpoint.floor);
+        point.start < first_record.min(it.source.start)
+    })
 }
 
 /// Leaves only what the link copies, and the copy has. A partition that did not exist at the cut was empty.
 pub(super) fn confine(mut cut: Cut, config: &LinkConfig, view: &View) -> Cut {
     let point = |id: &PartitionId| {
         let mut point = cut.logs.get(id).copied().unwrap_or_default();
+        // The copy may begin after its source, if the records before that have expired.
         if let Some(it) = view.sound(*id) {
             point.start = point.start.max(it.log.start.min(point.end));
         }

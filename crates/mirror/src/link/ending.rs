@@ -21,6 +21,11 @@ fn is_meant(patterns: Patterns<'_>, name: &str) -> bool {
     patterns.is_none_or(|all| all.iter().any(|pattern| covers(pattern, name)))
 }
 
+fn lacks_only_deletions(reasons: &[Notice]) -> bool {
+    let has_all_records = |reason| matches!(reason, &Notice::Behind { offsets: 0, .. });
+    !reasons.is_empty() && reasons.iter().all(has_all_records)
+}
+
 impl Link {
     /// Runs one round, and ends the link if the sink has all records and offsets. Returns the
     /// cut-over offsets, also if the link had already ended.
@@ -48,6 +53,10 @@ impl Link {
         let named = named.filter(|(_, name)| is_meant(patterns, name.as_str()));
         let topics: BTreeSet<TopicId> = named.map(|(id, _)| *id).gather();
         let mut reasons = self.obstacles(&round, patterns, &topics, began);
+        // The next cut would release them, but it may wait for other topics, or not come at all.
+        if lacks_only_deletions(&reasons) {
+            self.cuts.release_deletions(self.ports.clock.now());
+        }
         let Some(mut groups) = round.groups.filter(|_| reasons.is_empty()) else {
             return Err(Refusal { reasons });
         };

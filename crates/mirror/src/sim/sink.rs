@@ -23,6 +23,8 @@ struct Partition {
     log: Log,
     checkpoint: Bytes,
     set_aside: Vec<RecordBatch>,
+    /// The start that the last append has asked for. A cut may hold it back.
+    wanted_start: Offset,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +59,13 @@ impl State {
     }
 
     fn truncate(&mut self, id: PartitionId, end: Offset) -> Result<(), MirrorError> {
-        let Partition { log, set_aside, .. } = self.mirror(id)?;
+        let Partition {
+            log,
+            set_aside,
+            wanted_start,
+            ..
+        } = self.mirror(id)?;
+        *wanted_start = Offset::ZERO;
         set_aside.extend(log.truncate(end));
         if let Some(gap) = RecordBatch::gap(log.end, end) {
             log.push(gap.restamped(log.end, LOCAL_EPOCH));
@@ -242,9 +250,12 @@ impl Sink for MemorySink {
         self.0.each(appends, |state, id, append| {
             let kept_from = match &state.cut {
                 CutState::Stored(cut) => cut.logs.get(&id).map(|point| point.start),
-                _ => None,
+                CutState::Awaited => Some(Offset::ZERO),
+                CutState::Unavailable => None,
             };
-            let log = &mut state.mirror(id)?.log;
+            let Partition {
+                log, wanted_start, ..
+            } = state.mirror(id)?;
             let is_lost = append
                 .batches
                 .first()
@@ -262,6 +273,7 @@ impl Sink for MemorySink {
                 self.0.chance()?;
             }
             require(append.start <= log.end, "the start lies beyond the log end")?;
+            *wanted_start = append.start;
             log.trim(append.start.min(kept_from.unwrap_or(Offset::MAX)));
             Ok(())
         })
@@ -413,6 +425,14 @@ impl Sink for MemorySink {
                 }
                 for (id, point) in &cut.logs {
                     state.mirror(*id)?.log.trim(point.start);
+                }
+            }
+            if cut == CutState::Unavailable {
+                for Partition {
+                    log, wanted_start, ..
+                } in state.linked()?.partitions.values_mut()
+                {
+                    log.trim(*wanted_start);
                 }
             }
             state.linked()?.cut = cut;

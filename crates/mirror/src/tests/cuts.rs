@@ -73,19 +73,17 @@ fn a_cut_whose_records_were_deleted_before_the_copy_had_them_is_not_stored() {
     }
 }
 
-/// The link's first cut waits for the output, while the copy of the input follows a deletion up to 20.
-fn deletion_before_the_first_cut(offset_at_cut: i64) -> (World, Running) {
+/// The link's first cut waits for the output. Meanwhile the job commits for the first time, and deletes its input.
+fn deletion_before_the_first_cut() -> (World, Running) {
     let w = World::new();
     w.source.offer_cuts();
     w.write(INPUT, records(100, "a"));
-    transact(&w, offset_at_cut);
+    w.write(OUTPUT, records(1, "lags"));
     let mut link = w.start();
     link.copy(|id| id == INPUT);
-    w.write(INPUT, records(1, "later"));
     w.source.put_group(group("job", INPUT, 30));
     w.source.delete_records(INPUT, at(20)).unwrap();
     copy_briefly(&mut link, |id| id == INPUT);
-    assert_eq!(w.log(INPUT).start, at(20));
     (w, link)
 }
 
@@ -101,8 +99,19 @@ fn copy_briefly(link: &mut Running, is_mine: impl Fn(PartitionId) -> bool) {
 }
 
 #[test]
-fn a_cut_is_not_stored_if_the_copy_has_deleted_input_that_a_group_needs_again() {
-    let (w, mut link) = deletion_before_the_first_cut(10);
+fn the_input_of_the_first_cut_stays_while_the_copy_lags() {
+    let (w, mut link) = deletion_before_the_first_cut();
+    copy_briefly(&mut link, |_| true);
+    run(link.link.fail_over_at_cut()).unwrap();
+    assert_eq!(w.sink.committed("job", INPUT), None);
+    assert_eq!(w.log(INPUT).start, at(0));
+}
+
+#[test]
+fn a_cut_is_not_stored_if_the_copy_has_followed_a_later_deletion() {
+    let (w, mut link) = deletion_before_the_first_cut();
+    // A full disk does that.
+    w.sink.delete_records(INPUT, at(20)).unwrap();
     copy_briefly(&mut link, |_| true);
     assert_eq!(run(w.sink.cut()), Ok(CutState::Awaited));
     link.settle();
@@ -111,15 +120,30 @@ fn a_cut_is_not_stored_if_the_copy_has_deleted_input_that_a_group_needs_again() 
 }
 
 #[test]
-fn a_deletion_that_no_group_misses_is_no_defect_of_the_cut() {
-    let (w, mut link) = deletion_before_the_first_cut(25);
-    copy_briefly(&mut link, |_| true);
-    w.source.fail(100, 0);
-    let notices = link.sync().notices;
-    let is_failed_call = |notice| matches!(notice, &Notice::Failed { .. });
-    assert!(notices.iter().all(is_failed_call), "{notices:?}");
-    run(link.link.fail_over_at_cut()).unwrap();
-    assert_eq!(w.sink.committed("job", INPUT), Some(at(25)));
+fn a_topic_is_promoted_with_its_deletions_while_another_one_lags() {
+    let (w, mut link) = deletion_before_the_first_cut();
+    // Its offsets would wait for the output.
+    w.source.delete_group("job");
+    let is_promoted = (0..10).any(|_| {
+        link.copy(|id| id == INPUT);
+        run(link.link.promote_topics(&["input".to_owned()])).is_ok()
+    });
+    assert!(is_promoted);
+    w.assert_equal(INPUT);
+}
+
+#[test]
+fn a_copy_that_is_overtaken_again_and_again_gives_its_cut_up_and_deletes() {
+    let (w, mut link) = running();
+    for _ in 0..20 {
+        let end = w.write(INPUT, records(10, "unread"));
+        link.copy(|_| false);
+        w.write(OUTPUT, records(1, "lags"));
+        w.source.delete_records(INPUT, end).unwrap();
+        link.copy(|id| id == INPUT);
+    }
+    assert_eq!(run(w.sink.cut()), Ok(CutState::Unavailable));
+    assert_eq!(w.log(INPUT).start, at(300));
 }
 
 #[test]
