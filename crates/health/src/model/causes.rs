@@ -62,7 +62,8 @@ causes! {
          records stay in the bucket, from which the next two steps would delete them.",
         "Delete a topic's old records once with `rivven-node topic delete-records TOPIC --older-than 7d`.",
         "Shorten a topic's retention with `rivven-node topic alter TOPIC --set retention.ms=7d`. For all topics \
-         without a retention of their own, run `rivven-node cluster config set retention.ms=7d`.",
+         without a retention of their own, run `rivven-node cluster config set retention.ms=7d`. A mirror \
+         topic follows its source, so shorten the retention there.",
         "Move a partition away with `rivven-node topic reassign TOPIC N NODE...`. The space returns once the other nodes \
          have copied it.",
     ], see "operate/failure-handling.md";
@@ -173,7 +174,7 @@ causes! {
          delete the directory.",
         "Never move such a directory back into `logs`, because the cluster has gone on without it.",
     ], see "operate/troubleshooting.md#reading-kept-records";
-    /// A notice: a node keeps a copy of committed records that an unclean election, `mirror resync` or `mirror reverse` has removed.
+    /// A notice: a node keeps a copy of committed records that an unclean election, or a mirror's resync, reversal or failover, has removed.
     ///
     /// The copy is in `logs/truncated` in the data directory. The node deletes it after 7 days, when the topic is
     /// deleted, or when the disk is full.
