@@ -14,9 +14,7 @@ use tokio::task::JoinSet;
 
 use super::checks::final_logs::{check_logs, check_tiered_logs};
 use super::checks::groups::settled;
-use super::checks::health::{
-    LONGEST_DEMOTION, are_logs_equal, diagnose, has_no_slow_node, is_healthy, replicated,
-};
+use super::checks::health::{are_logs_equal, becomes_whole, diagnose, is_healthy, replicated};
 use super::checks::observer::{observe, watch_in_sync_sets};
 use super::checks::panics::Collector;
 use super::checks::{compaction, convergence, queues, transactions};
@@ -420,11 +418,7 @@ async fn recover(
     // Lets faults that are still being undone finish before recovery is checked.
     tokio::time::sleep(Duration::from_millis(20)).await;
     nemeses.join_all().await;
-    ctx.wait(LONGEST_DEMOTION, has_no_slow_node).await;
-    if !ctx
-        .wait(RECOVERY_LIMIT, |s| is_healthy(s) && replicated(s))
-        .await
-    {
+    if !becomes_whole(ctx).await {
         ctx.violate("everything recovers by itself", diagnose(ctx));
         return;
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rivven_core_types::{Durability, Offset, PartitionId};
 use rivven_isr::ReplicaRole;
 
-use crate::sim::state::context::RunContext;
+use crate::sim::state::context::{RECOVERY_LIMIT, RunContext};
 
 /// Whether all nodes are active in one cluster and agree on its metadata.
 pub(crate) fn is_healthy(ctx: &RunContext) -> bool {
@@ -28,10 +28,32 @@ pub(crate) fn is_healthy(ctx: &RunContext) -> bool {
 }
 
 /// How long a node stays demoted after it has been slow for the fifth time in a row.
-pub(crate) const LONGEST_DEMOTION: Duration = Duration::from_secs(15 << 4);
+const LONGEST_DEMOTION: Duration = Duration::from_secs(15 << 4);
+/// How long after a fault its measurements may still get a node demoted.
+const DEMOTION_DELAY: Duration = Duration::from_secs(10);
+
+/// Waits, once the faults have ended, until all nodes are healthy and all replicas are in sync.
+/// A node that those faults get demoted first has time to return.
+pub(crate) async fn becomes_whole(ctx: &RunContext) -> bool {
+    let is_whole = |ctx: &RunContext| is_healthy(ctx) && replicated(ctx);
+    let is_decided = |ctx: &RunContext| !has_no_slow_node(ctx) || is_whole(ctx);
+    ctx.wait(DEMOTION_DELAY, is_decided).await;
+    if has_no_slow_node(ctx) {
+        let limit = RECOVERY_LIMIT.saturating_sub(DEMOTION_DELAY);
+        return ctx.wait(limit, is_whole).await;
+    }
+    let state = ctx
+        .running()
+        .pop()
+        .map(|node| node.coordinator.cluster_state());
+    let slow = Vec::from_iter(state.iter().flat_map(|state| state.slow_brokers()));
+    ctx.log(format!("demoted nodes have yet to return: {slow:?}"));
+    ctx.wait(LONGEST_DEMOTION, has_no_slow_node).await;
+    ctx.wait(RECOVERY_LIMIT, is_whole).await
+}
 
 /// Whether no node knows of a demoted one.
-pub(crate) fn has_no_slow_node(ctx: &RunContext) -> bool {
+fn has_no_slow_node(ctx: &RunContext) -> bool {
     let mut running = ctx.running().into_iter();
     running.all(|node| {
         node.coordinator
