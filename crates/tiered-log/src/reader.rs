@@ -342,11 +342,12 @@ fn read_ahead(
             };
             (header, index) = (next, 0);
         }
-        let _later = cache.get(
-            StoredObject::of(chain, header.own.last),
-            Part::Chunk(Arc::clone(&header), index),
-            demand,
-        );
+        let object = StoredObject::of(chain, header.own.last);
+        let _later = cache.get(object, Part::Chunk(Arc::clone(&header), index), demand);
+        // Smaller chunks behind this one would reserve the memory that its reader needs first.
+        if !cache.has(&(object, Slot::Chunk(index))) {
+            break;
+        }
         index += 1;
     }
     // The next objects probably span as many offsets as this one.

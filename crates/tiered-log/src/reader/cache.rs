@@ -204,6 +204,11 @@ impl Cache {
         Poll::Pending
     }
 
+    /// Whether a part is in memory, or is being downloaded.
+    pub(super) fn has(&self, key: &Key) -> bool {
+        self.entries.contains_key(key)
+    }
+
     /// Evicts entries for a new one, unless too many are reserved. Headers and chunks have separate shares,
     /// so that no step of a read takes the memory of its other steps.
     fn make_room(&mut self, part: &Part, demand: Demand<'_>, now: Instant) -> bool {

@@ -209,3 +209,27 @@ async fn readers_in_lockstep_finish_with_any_amount_of_memory() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_large_chunk_does_not_wait_for_the_memory_of_those_behind_it() {
+    let bucket = Bucket::with([]).await;
+    let mut writer = Writer::new(CLUSTER, PARTITION, Offset::ZERO, &bucket.entropy);
+    for bytes in [10, 800_000, 10] {
+        let batch = BatchBuilder::new(0).record(0, None, Some(&vec![7; bytes]));
+        let batch = batch.build().unwrap();
+        let batch = batch.restamped(writer.end(), LeaderEpoch::new(0));
+        writer.push(batch.bytes().clone(), Vec::new()).unwrap();
+    }
+    let sealed = writer.seal(NOW, &bucket.entropy).unwrap();
+    let chains = [sealed.store(&*bucket.store).await.unwrap()];
+    let reader = Arc::new(Reader::new(bucket.store.clone(), 1 << 20));
+    let running = reader.clone();
+    tokio::spawn(async move { running.run().await });
+
+    let began = tokio::time::Instant::now();
+    for offset in 0..3 {
+        let slice = reader.read(&chains, at(offset), 1 << 20).await.unwrap();
+        assert_eq!(slice.next, at(offset + 1));
+    }
+    assert_eq!(began.elapsed(), Duration::ZERO);
+}
