@@ -125,6 +125,9 @@ impl SegmentLogStore {
         let trash = Trash::open(vfs.as_ref(), Arc::clone(&dir), headroom.clone())
             .map_err(LogError::from)?;
         kept::bring_back(vfs.as_ref(), &dir).map_err(LogError::from)?;
+        if let Err(error) = kept::remove_unfinished_copies(vfs.as_ref(), &dir) {
+            tracing::warn!(%error, "cannot delete an unfinished copy of truncated records");
+        }
         for partition in partitions(vfs.as_ref(), &dir).map_err(LogError::from)? {
             removal::delete_if_removed(vfs.as_ref(), &trash, &dir, partition)?;
         }

@@ -195,6 +195,23 @@ pub(super) fn bring_back(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     vfs.sync_dir(&folder)
 }
 
+/// Deletes the copies of truncated records that a crash has interrupted. Their logs still have those
+/// records, because a truncation waits for its whole copy.
+pub(super) fn remove_unfinished_copies(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    let folder = dir.join(TRUNCATED);
+    if !vfs.exists(&folder)? {
+        return Ok(());
+    }
+    let paths = vfs.read_dir(&folder)?.into_iter();
+    for copy in paths.filter_map(|path| parse(path, KeptReason::Truncated)) {
+        remove_leftovers(vfs, &copy.path)?;
+        if vfs.read_dir(&copy.path)?.is_empty() {
+            vfs.remove_dir_all(&copy.path)?;
+        }
+    }
+    Ok(())
+}
+
 fn name(partition: PartitionId, since: Option<UnixMillis>) -> String {
     let suffix = since.map_or_else(String::new, |since| format!(".{}", since.0));
     format!("{partition}{suffix}")

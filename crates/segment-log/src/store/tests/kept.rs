@@ -58,6 +58,28 @@ fn truncated_records_survive_a_power_loss_and_the_removal_of_their_log() {
 }
 
 #[test]
+fn an_interrupted_copy_of_truncated_records_is_deleted_at_the_next_start() {
+    let vfs = MemVfs::new();
+    let (logs, records) = written(&vfs);
+    for time in [7, 8] {
+        let is_kept = logs.keep_truncated(partition(), UnixMillis(time), o(4), &records);
+        assert!(is_kept.unwrap());
+    }
+    let [whole, interrupted] = &logs.kept().list().unwrap()[..] else {
+        panic!("two copies were made");
+    };
+    let file = interrupted.path.join("00000000000000000004.log");
+    vfs.rename(&file, &file.with_extension("tmp")).unwrap();
+    vfs.sync_dir(&interrupted.path).unwrap();
+
+    let vfs = vfs.lose_power(&mut Rng::new(1));
+    assert_eq!(
+        store(&vfs).kept().list().unwrap(),
+        std::slice::from_ref(whole)
+    );
+}
+
+#[test]
 fn a_corrupt_log_is_kept_beside_its_replacement() {
     let vfs = MemVfs::new();
     let (logs, records) = written(&vfs);
