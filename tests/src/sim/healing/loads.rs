@@ -55,8 +55,8 @@ pub(super) async fn full_rack(run: &Run, rng: &mut Rng) -> Option<()> {
     run.require("a full disk is relieved", is_relieved, || {
         format!("{room:?}")
     })?;
-    // A replica would now fit below the hard limit, but would bring the disk close to the next relief.
-    run.resize_disk(full, 70);
+    // Relief ends. A replica would now fit below the hard limit, but not below the 65 % of a move for racks.
+    run.resize_disk(full, 64);
     run.seen().rested = None;
     come_to_rest(run).await?;
     let copies = run.seen().copies.clone();
