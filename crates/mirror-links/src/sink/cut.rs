@@ -115,20 +115,71 @@ pub(super) async fn promotion(sink: &NodeSink, ends: &Offsets) -> Result<LinkAct
     };
     let now = ends_of_cluster(&sink.node, &state, logs.iter().map(|(id, _)| *id)).await;
     for (id, log) in logs {
-        let reason = match now.get(&id) {
-            None => "has no leader that answers; try again once it has one",
-            Some(own) if own.end < log.end => "has lost records of that point",
-            Some(own) if own.cleaned_to > log.end.max(own.start) => {
-                "is compacted beyond that point"
-            }
-            Some(_) if state.bucket().tiers_beyond(id, log.end) => "is tiered beyond that point",
-            Some(_) => continue,
-        };
-        return Err(MirrorError::new(format!(
-            "the link cannot go back to its whole transactions, because {} {reason}",
-            name_of(&state, id)
-        )));
+        let is_tiered_beyond = state.bucket().tiers_beyond(id, log.end);
+        if let Some(reason) = obstacle(log, now.get(&id), is_tiered_beyond) {
+            return Err(MirrorError::new(format!(
+                "the link cannot go back to its whole transactions, because {} {reason}",
+                name_of(&state, id)
+            )));
+        }
     }
     let at = sink.node.clock().wall();
     Ok(LinkAction::PromoteAtCut { at, cut_at })
+}
+
+/// Why a log cannot go back to its part of a cut. `own` is what its leader has answered.
+fn obstacle(cut: CutLog, own: Option<&LedEnds>, is_tiered_beyond: bool) -> Option<&'static str> {
+    let Some(own) = own else {
+        return Some("has no leader that answers; try again once it has one");
+    };
+    if own.end < cut.end {
+        return Some("has lost records of that point");
+    }
+    // A deletion can be on its way while the cut is stored. A job's output for those records would be set aside,
+    // and the job could not read them again.
+    if cut.start < own.start.min(cut.end) {
+        return Some("has deleted records of that point");
+    }
+    if own.cleaned_to > cut.end.max(own.start) {
+        return Some("is compacted beyond that point");
+    }
+    is_tiered_beyond.then_some("is tiered beyond that point")
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::LeaderEpoch;
+
+    use super::*;
+
+    fn check(cut: [i64; 2], own: [i64; 2]) -> Option<&'static str> {
+        let offset = |value| Offset::new(value).unwrap();
+        let mut log = CutLog::default();
+        log.start = offset(cut[0]);
+        log.end = offset(cut[1]);
+        let own = LedEnds {
+            leader_epoch: LeaderEpoch::default(),
+            start: offset(own[0]),
+            stable: offset(own[1]),
+            end: offset(own[1]),
+            cleaned_to: Offset::ZERO,
+        };
+        obstacle(log, Some(&own), false)
+    }
+
+    #[test]
+    fn a_log_goes_back_only_with_all_records_of_the_cut() {
+        assert_eq!(check([10, 20], [10, 20]), None);
+        assert_eq!(check([10, 20], [0, 30]), None);
+        let lost = Some("has lost records of that point");
+        assert_eq!(check([10, 20], [10, 19]), lost);
+        let deleted = Some("has deleted records of that point");
+        assert_eq!(check([10, 20], [11, 30]), deleted);
+        assert_eq!(check([10, 20], [25, 30]), deleted);
+    }
+
+    #[test]
+    fn a_log_that_was_empty_at_the_cut_may_start_later() {
+        assert_eq!(check([10, 10], [25, 30]), None);
+    }
 }
