@@ -5,7 +5,7 @@ from collections.abc import Callable
 from ..clusters import Cluster, Rivven
 from ..secured import SecuredKafka, SecuredRivven
 from ..suites import Stage
-from . import access, fail_back, groups, jobs, records, stories
+from . import access, cuts, fail_back, groups, jobs, records, stories
 from .link import Link
 from .oldest import OldestKafka
 
@@ -44,7 +44,7 @@ def from_oldest_kafka(stage: Stage) -> None:
 
 def from_rivven(stage: Stage) -> None:
     source = stage.start(Rivven(stage.folder / "source", stage.node_program))
-    _run(stage, source, *CURRENT_VERSIONS, fail_back.back)
+    _run(stage, source, *CURRENT_VERSIONS, cuts.deleted_input, fail_back.back)
 
 
 def _audited(stage: Stage) -> Rivven:
