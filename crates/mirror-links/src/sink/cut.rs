@@ -135,8 +135,8 @@ fn obstacle(cut: CutLog, own: Option<&LedEnds>, is_tiered_beyond: bool) -> Optio
     if own.end < cut.end {
         return Some("has lost records of that point");
     }
-    // A deletion can be on its way while the cut is stored. A job's output for those records would be set aside,
-    // and the job could not read them again.
+    // A full disk lets deletions go ahead, and one can be on its way while the cut is stored. A job's output for
+    // those records would be set aside, and the job could not read them again.
     if cut.start < own.start.min(cut.end) {
         return Some("has deleted records of that point");
     }

@@ -167,7 +167,9 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
     };
     // The cuts that wait for their records are not in the metadata, so any record may belong to one.
     let awaits_cut = state.mirrors().cut(sink.link) == Some(LinkCut::Awaited);
-    let keeps_all = awaits_cut && manager.takes_records();
+    // A full disk reaches no later cut until the deletions have made room. A failover or a backup then refuses the
+    // stored one, because it lacks records.
+    let is_full = !manager.takes_records();
     let (mut copies, mut starts) = (BTreeMap::new(), BTreeMap::new());
     for (id, append) in appends {
         match described(sink, &state, id) {
@@ -176,8 +178,9 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
                 // The groups of the link's cut may still need records that the source has deleted since.
                 let needed = state.mirrors().cut_log(local).map(|log| log.start);
                 let start = match needed {
+                    _ if is_full => append.start,
                     Some(needed) => append.start.min(needed),
-                    None if keeps_all => Offset::ZERO,
+                    None if awaits_cut => Offset::ZERO,
                     None => append.start,
                 };
                 starts.insert(local, (id, epoch, start));

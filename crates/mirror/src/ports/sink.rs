@@ -164,6 +164,7 @@ pub trait Sink: Send + Sync {
     ///
     /// The sink must stay able to go back to a stored cut. So it must not delete records from a
     /// [`crate::CutPoint::start`] on, nor compact them from [`crate::CutPoint::stable`] on.
+    /// If a full disk forces it to, [`Sink::promote_at`] must fail.
     ///
     /// While it awaits a cut, it should delete nothing. Otherwise a copy that lags may never get one.
     /// It makes the deletions that it has held back once the next state allows them.

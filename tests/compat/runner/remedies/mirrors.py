@@ -2,9 +2,12 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from subprocess import CompletedProcess
 
+from ..buckets.nodes import large
+from ..mirroring.link import command, expect
 from ..suites import Stage
-from .advice import Advice, Operator, operating, remedy
+from .advice import ANY_EXIT, Advice, Operator, operating, remedy
 from .nodes import Nodes
 
 
@@ -56,6 +59,63 @@ def exclude_a_topic_mend_the_source_and_fail_over(stage: Stage) -> None:
     target.add("orders", [20])
     target.expect_numbers("orders", range(21))
     target.expect_numbers("both", [1])
+
+
+@remedy("disk_full")
+def full_disk_retention_at_the_source(stage: Stage) -> None:
+    source = Operator(stage, Nodes(stage, 1, "source"))
+    source.create("big", 1, {"retention.ms": "-1", "segment.bytes": str(1 << 20)})
+    source.write(large("big", range(4000)))
+    source.add("big", [4000])
+    nodes = Nodes(stage, 1)
+    nodes.use_small_disk(1)
+    with operating(stage, nodes) as target:
+        target.run(f"mirror add old --from {source.ours.bootstrap}")
+        target.run("mirror status old --wait")
+        nodes.fill_disk(1, 6 << 20)
+        advice = target.finds("disk_full")
+        source.add("big", [4001])
+        advice.says("A mirror topic follows its source, so shorten the retention there")
+        source.run("topic alter big --set retention.ms=7d --yes")
+        advice.ends()
+        target.run("mirror status old --wait")
+        expect("the copy", target.log("big"), source.log("big"))
+        expect("the newest record", target.read("big")[-1].key, b"4001")
+
+
+@remedy("disk_full")
+def full_disk_loses_the_cut(stage: Stage) -> None:
+    """The deletion frees too little, so the link gets no cut that has the job's output."""
+    source = Operator(stage, Nodes(stage, 1, "source"))
+    for topic in ("in", "out"):
+        source.create(topic, 1)
+    source.add("in", range(10))
+    nodes = Nodes(stage, 1, bucket={"directory": str(stage.folder / "bucket")})
+    (stage.folder / "bucket").mkdir()
+    nodes.use_small_disk(1)
+    with operating(stage, nodes) as target:
+        target.run(f"mirror add old --from {source.ours.bootstrap}")
+        target.run("mirror status old --wait")
+        target.until("a backup succeeds", lambda: _run(target, "backup create").returncode == 0)
+        filler = nodes.fill_disk(1, 6 << 20)
+        advice = target.finds("disk_full")
+        source.add("out", range(5))
+        source.delete_records("in", 5)
+        target.until("the copy has followed", lambda: target.start_offsets("in")["in", 0] == 5)
+        source.ours.kill(1)
+        filler.unlink()
+        advice.ends()
+        for line in ("backup create", "mirror failover old --whole-transactions --yes"):
+            refusal = _run(target, line)
+            is_explained = "in-0 has deleted records" in refusal.stderr
+            expect(f"{line}: {refusal.stderr}", (refusal.returncode, is_explained), (1, True))
+        target.run("mirror failover old --yes")
+        target.finds("backup_failed").follow("backup create")
+    target.expect_numbers("in", range(5, 10))
+
+
+def _run(operator: Operator, line: str) -> CompletedProcess[str]:
+    return command(operator.ours, *line.split(), exits=ANY_EXIT)
 
 
 def _diverge(source: Operator, target: Operator) -> Advice:

@@ -49,11 +49,19 @@ pub(super) async fn go_to_cuts(node: &ClusterCoordinator, moment: &mut Moment) -
         )));
     }
     for (id, cut) in &mut moment.cuts {
-        if let Some(whole) = mirrors.cut_log(*id) {
-            cut.end = cut.end.min(whole.end);
-            cut.stable = cut.stable.min(whole.stable);
-            cut.start = cut.start.min(cut.end);
+        let Some(whole) = mirrors.cut_log(*id) else {
+            continue;
+        };
+        // The groups get the offsets of the link's cut, so they may need all of its records.
+        if whole.start < cut.start.min(whole.end) {
+            return Err(failed(format!(
+                "{} has deleted records of the cut of its mirror link; wait until the link has caught up",
+                named(&moment.state, *id)
+            )));
         }
+        cut.end = cut.end.min(whole.end);
+        cut.stable = cut.stable.min(whole.stable);
+        cut.start = cut.start.min(cut.end);
     }
     Ok(())
 }
