@@ -16,6 +16,8 @@ use crate::{BlobError, Chain, ObjectId, Offset, StoredObject};
 const RESERVED_FOR: Duration = Duration::from_secs(2);
 /// How long a chunk is kept for a reader that takes it in pieces. Such a reader would download it again for each.
 const HALF_READ_FOR: Duration = Duration::from_secs(10);
+/// How long nothing is read ahead after an oversized chunk has found no room. A reader that still waits renews it.
+const YIELD_FOR: Duration = Duration::from_secs(1);
 /// A chunk of this size is cheaper to download again than to wait for.
 const SMALL_BYTES: usize = 64 << 10;
 /// How long an error is returned before the download is tried again. Finding damage costs two downloads.
@@ -70,6 +72,8 @@ pub(super) struct Cache {
     pub(super) driver: Option<Waker>,
     /// The readers that wait for memory.
     pub(super) starved: Vec<Waker>,
+    /// Until then no chunk is read ahead, so that an oversized one gets the memory.
+    yields_until: Option<Instant>,
     pub(super) damaged: BTreeMap<StoredObject, BlobError>,
     /// The downloads that the store has not served.
     pub(super) unreadable: BTreeMap<StoredObject, (Part, BlobError)>,
@@ -136,6 +140,10 @@ impl Cache {
     ) -> Poll<Loaded> {
         let key = (object, part.slot());
         let now = Instant::now();
+        let yields = self.yields_until.is_some_and(|until| now < until);
+        if yields && key.1.is_chunk() && matches!(demand, Demand::Ahead(_)) {
+            return Poll::Pending;
+        }
         self.turns += 1;
         match self.entries.get_mut(&key) {
             Some(Entry {
@@ -221,7 +229,9 @@ impl Cache {
             (3 * quarter, 3 * quarter, 0)
         };
         // Such a chunk may not fit beside those that were read ahead, whose readers may be waiting for this one.
-        let is_oversized = matches!(demand, Demand::Reader(_)) && bytes > reservable / 3;
+        let is_ahead = matches!(demand, Demand::Ahead(_));
+        let beside_ahead = demand.sixths() - Demand::Ahead(0).sixths();
+        let is_oversized = !is_ahead && bytes > reservable / 6 * beside_ahead;
         let ahead_for = if is_oversized { RESERVED_FOR } else { MAX_IDLE };
         let (mut reserved, mut used, mut free) = (0, bytes, Vec::new());
         for (key, entry) in self
@@ -236,8 +246,10 @@ impl Cache {
                 free.push((!entry.is_finished, entry.turn, *key));
             }
         }
-        let is_ahead = matches!(demand, Demand::Ahead(_));
         if (reserved > 0 || is_ahead) && reserved + bytes > reservable / 6 * demand.sixths() {
+            if is_oversized && !is_header {
+                self.yields_until = Some(now + YIELD_FOR);
+            }
             return false;
         }
         while used > share

@@ -233,3 +233,39 @@ async fn a_large_chunk_does_not_wait_for_the_memory_of_those_behind_it() {
     }
     assert_eq!(began.elapsed(), Duration::ZERO);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_steady_reader_does_not_starve_the_reader_of_a_large_chunk() {
+    let bucket = Bucket::with([]).await;
+    let store = async |sizes: &[usize]| {
+        let mut writer = Writer::new(CLUSTER, PARTITION, Offset::ZERO, &bucket.entropy);
+        for bytes in sizes {
+            let batch = BatchBuilder::new(0).record(0, None, Some(&vec![7; *bytes]));
+            let batch = batch.build_within(8 << 20).unwrap();
+            let batch = batch.restamped(writer.end(), LeaderEpoch::new(0));
+            writer.push(batch.bytes().clone(), Vec::new()).unwrap();
+        }
+        let sealed = writer.seal(NOW, &bucket.entropy).unwrap();
+        [sealed.store(&*bucket.store).await.unwrap()]
+    };
+    let (small, large) = (store(&[300_000; 60]).await, store(&[4 << 20]).await);
+    for max_bytes in [1 << 20, 8 << 20] {
+        let reader = Arc::new(Reader::new(bucket.store.clone(), 8 << 20));
+        let running = reader.clone();
+        tokio::spawn(async move { running.run().await });
+        let steady = async {
+            for offset in 0..60 {
+                reader.read(&small, at(offset), 1 << 20).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(300)).await;
+            }
+        };
+        let other = async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            let began = tokio::time::Instant::now();
+            reader.read(&large, at(0), max_bytes).await.unwrap();
+            began.elapsed()
+        };
+        let ((), waited) = tokio::join!(steady, other);
+        assert!(waited <= Duration::from_secs(3), "{waited:?}");
+    }
+}
