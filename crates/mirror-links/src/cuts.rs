@@ -279,7 +279,12 @@ fn link_named(state: &ClusterState, name: &str) -> Option<LogIndex> {
 pub(crate) fn status(node: &Node, name: &str) -> Option<CutStatus> {
     let state = node.cluster_state();
     let mut status = CutStatus::default();
-    if let LinkCut::Stored(at) = state.mirrors().cut(link_named(&state, name)?)? {
+    let link = link_named(&state, name)?;
+    // Tiering goes on until a cut is stored, because a first copy may not fit on the disks. It may pass that cut.
+    let is_tiered_beyond = |(id, log): (_, CutLog)| state.bucket().tiers_beyond(id, log.end);
+    if let LinkCut::Stored(at) = state.mirrors().cut(link)?
+        && !logs_of(&state, link).any(is_tiered_beyond)
+    {
         status.age_seconds = Some(seconds_since(node, at));
     }
     Some(status)

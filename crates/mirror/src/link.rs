@@ -16,6 +16,7 @@ mod rest;
 mod resync;
 mod round;
 mod rules;
+mod settling;
 mod thinning;
 mod topics;
 mod view;

@@ -151,7 +151,7 @@ pub(super) fn reopening(plan: &LinkPlan) -> String {
 /// Whether a link can go back to a point at which its transactions are whole.
 pub(crate) fn cut(link: &LinkStatus) -> String {
     let Some(cut) = link.cut else {
-        return "the link has no point at which transactions are whole, which needs a source of ours at metadata level 15"
+        return "the link has no point at which transactions are whole; it has given one up, or its source is no cluster of ours at metadata level 15"
             .to_owned();
     };
     let Some(age) = cut.age_seconds else {

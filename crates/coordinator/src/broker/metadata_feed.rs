@@ -8,14 +8,16 @@ use std::time::Duration;
 use rivven_core_types::watch;
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BoxFuture, BrokerId,
-    Gather as _, LogIndex, NodeEpoch, NodeName, PartitionId, PartitionState, RecoveryState,
+    Gather as _, LogIndex, NodeEpoch, NodeName, Offset, PartitionId, PartitionState, RecoveryState,
     TopicId,
 };
 use rivven_isr::{
     ControllerError, Demotions, LocalBroker, MetadataUpdate, MirrorRole, PartitionController,
     ReplicationManager, UncleanElections,
 };
-use rivven_metadata::{ClusterState, Command, CommandResult, MetadataLevel, Rejection};
+use rivven_metadata::{
+    ClusterState, Command, CommandResult, LinkCut, MetadataLevel, MirrorState, Rejection,
+};
 
 use super::dynamic_configs::DynamicConfigs;
 use super::partition_events::Topic;
@@ -48,6 +50,15 @@ pub(crate) struct AlterPartitions {
     pub(crate) local: watch::Receiver<Option<LocalBroker>>,
 }
 
+/// Compaction stays behind the cut of a mirror's link. Any record may belong to a cut that is still awaited.
+fn cleans_below(mirrors: &MirrorState, partition: PartitionId) -> Option<Offset> {
+    let link = mirrors.topic(partition.topic)?.link;
+    if mirrors.is_read_only(partition.topic) && mirrors.cut(link) == Some(LinkCut::Awaited) {
+        return Some(Offset::ZERO);
+    }
+    mirrors.cut_log(partition).map(|log| log.stable)
+}
+
 impl PartitionController for AlterPartitions {
     /// Keeps the corrupt log. The reconciler deletes it once the metadata shows that it is not
     /// needed.
@@ -64,7 +75,7 @@ impl PartitionController for AlterPartitions {
             return (restored.download.is_some() || restored.restored_in.is_some()).then_some(role);
         };
         (role.promoted_in, role.rewind_to) = (record.promoted_in, record.rewind_to);
-        role.cleans_below = state.mirrors().cut_log(partition).map(|log| log.stable);
+        role.cleans_below = cleans_below(state.mirrors(), partition);
         Some(role)
     }
 

@@ -68,7 +68,9 @@ pub(super) async fn save(sink: &NodeSink, new: CutState) -> Result<bool> {
     let committed = ends_of_cluster(&sink.node, &state, points.keys().copied()).await;
     let mut logs = Vec::new();
     for (id, point) in points {
-        let has_all = |own: &&LedEnds| own.start <= point.start && point.end <= own.end;
+        let has_all = |own: &&LedEnds| {
+            own.start <= point.start && point.end <= own.end && !is_compacted(own, point.stable)
+        };
         let Some(own) = committed.get(&id).filter(has_all) else {
             return Ok(false);
         };
@@ -140,10 +142,15 @@ fn obstacle(cut: CutLog, own: Option<&LedEnds>, is_tiered_beyond: bool) -> Optio
     if cut.start < own.start.min(cut.end) {
         return Some("has deleted records of that point");
     }
-    if own.cleaned_to > cut.end.max(own.start) {
+    if is_compacted(own, cut.stable) {
         return Some("is compacted beyond that point");
     }
     is_tiered_beyond.then_some("is tiered beyond that point")
+}
+
+/// The cleaner settles transactions. So beyond a cut's last stable offset, it commits those that were open at the cut.
+fn is_compacted(own: &LedEnds, stable: Offset) -> bool {
+    own.cleaned_to > stable.max(own.start)
 }
 
 #[cfg(test)]
@@ -152,19 +159,32 @@ mod tests {
 
     use super::*;
 
-    fn check(cut: [i64; 2], own: [i64; 2]) -> Option<&'static str> {
+    /// Each log is given by its start and its end. A transaction is open in the last two offsets of the cut.
+    fn check_cleaned(cut: [i64; 2], own: [i64; 2], cleaned_to: i64) -> Option<&'static str> {
         let offset = |value| Offset::new(value).unwrap();
         let mut log = CutLog::default();
         log.start = offset(cut[0]);
+        log.stable = offset(cut[0].max(cut[1] - 2));
         log.end = offset(cut[1]);
         let own = LedEnds {
             leader_epoch: LeaderEpoch::default(),
             start: offset(own[0]),
             stable: offset(own[1]),
             end: offset(own[1]),
-            cleaned_to: Offset::ZERO,
+            cleaned_to: offset(cleaned_to),
         };
         obstacle(log, Some(&own), false)
+    }
+
+    fn check(cut: [i64; 2], own: [i64; 2]) -> Option<&'static str> {
+        check_cleaned(cut, own, 0)
+    }
+
+    #[test]
+    fn a_log_cannot_go_back_once_an_open_transaction_is_compacted() {
+        assert_eq!(check_cleaned([10, 20], [10, 30], 18), None);
+        let compacted = Some("is compacted beyond that point");
+        assert_eq!(check_cleaned([10, 20], [10, 30], 19), compacted);
     }
 
     #[test]

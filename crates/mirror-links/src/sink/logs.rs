@@ -178,7 +178,7 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
                 // The groups of the link's cut may still need records that the source has deleted since.
                 let needed = state.mirrors().cut_log(local).map(|log| log.start);
                 let start = match needed {
-                    _ if is_full => append.start,
+                    _ if is_full || misses_marker(manager, local, append.start) => append.start,
                     Some(needed) => append.start.min(needed),
                     None if awaits_cut => Offset::ZERO,
                     None => append.start,
@@ -212,6 +212,16 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
         }
     }
     answers
+}
+
+/// Whether the source has deleted offsets that may have ended a transaction which is open in the copy. Its records
+/// must go too, because the producer's next marker would decide them.
+fn misses_marker(manager: &ReplicationManager, local: PartitionId, source_start: Offset) -> bool {
+    let Some(log) = manager.status(local) else {
+        return false;
+    };
+    let stable = manager.last_stable_offset(local);
+    log.high_watermark < source_start && stable.is_some_and(|stable| stable < log.high_watermark)
 }
 
 pub(super) async fn read(

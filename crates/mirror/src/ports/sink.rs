@@ -160,13 +160,14 @@ pub trait Sink: Send + Sync {
         Box::pin(async { Ok(CutState::Unavailable) })
     }
 
-    /// Replaces the cut. Returns `false` if its records are not all durable yet, or if some are deleted already.
+    /// Replaces the cut. Returns `false` if its records are not all durable yet, or if some are deleted or
+    /// compacted already.
     ///
     /// The sink must stay able to go back to a stored cut. So it must not delete records from a
     /// [`crate::CutPoint::start`] on, nor compact them from [`crate::CutPoint::stable`] on.
     /// If a full disk forces it to, [`Sink::promote_at`] must fail.
     ///
-    /// While it awaits a cut, it should delete nothing. Otherwise a copy that lags may never get one.
+    /// While it awaits a cut, it should delete and compact nothing. Otherwise a copy that lags may never get one.
     /// It makes the deletions that it has held back once the next state allows them.
     fn save_cut(&self, _cut: CutState) -> BoxFuture<'_, Result<bool, MirrorError>> {
         unsupported("store cuts")

@@ -184,6 +184,17 @@ impl MemorySource {
         })
     }
 
+    /// Replaces the batch at `offset`, as a cleaner does that settles its transaction.
+    #[cfg(test)]
+    pub(crate) fn rewrite(&self, id: PartitionId, offset: Offset, new: &RecordBatch) {
+        let replace = |partition: &mut Partition| {
+            let batches = &mut partition.log.batches;
+            let old = batches.iter_mut().find(|it| end_of(it) > offset).unwrap();
+            *old = new.restamped(offset, old.header().epoch().unwrap());
+        };
+        self.with(id, replace).unwrap();
+    }
+
     /// Returns the batches of a log.
     pub fn batches(&self, id: PartitionId) -> Result<Vec<RecordBatch>, MirrorError> {
         self.with(id, |partition| partition.log.batches.clone())

@@ -73,6 +73,26 @@ fn a_cut_whose_records_were_deleted_before_the_copy_had_them_is_not_stored() {
     }
 }
 
+#[test]
+fn a_cut_is_not_stored_if_the_source_has_settled_a_transaction_that_was_open_at_it() {
+    for is_settled in [false, true] {
+        let (w, mut link) = running();
+        w.write(TABLE, transactional("open"));
+        link.copy(|id| id != TABLE);
+        link.copy(|id| id != TABLE);
+        // No later cut can be reached.
+        w.write(OUTPUT, records(1, "lags"));
+        w.commit_transaction(TABLE);
+        if is_settled {
+            let plain = records(1, "open").producer(PRODUCER.id, PRODUCER.epoch, 0);
+            w.source.rewrite(TABLE, at(2), &plain.build().unwrap());
+        }
+        link.copy(|id| id != OUTPUT);
+        let ends = run(link.link.fail_over_at_cut()).unwrap();
+        assert_eq!(ends[&TABLE], if is_settled { at(2) } else { at(3) });
+    }
+}
+
 /// The link's first cut waits for the output. Meanwhile the job commits for the first time, and deletes its input.
 fn deletion_before_the_first_cut() -> (World, Running) {
     let w = World::new();
