@@ -44,7 +44,7 @@ def from_oldest_kafka(stage: Stage) -> None:
 
 def from_rivven(stage: Stage) -> None:
     source = stage.start(Rivven(stage.folder / "source", stage.node_program))
-    _run(stage, source, *CURRENT_VERSIONS, cuts.deleted_input, fail_back.back)
+    _run(stage, source, *CURRENT_VERSIONS, cuts.held_compaction, cuts.deleted_input, fail_back.back)
 
 
 def _audited(stage: Stage) -> Rivven:
