@@ -165,24 +165,12 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
     let Ok(manager) = manager(&sink.node) else {
         return answers;
     };
-    // The cuts that wait for their records are not in the metadata, so any record may belong to one.
-    let awaits_cut = state.mirrors().cut(sink.link) == Some(LinkCut::Awaited);
-    // A full disk reaches no later cut until the deletions have made room. A failover or a backup then refuses the
-    // stored one, because it lacks records.
-    let is_full = !manager.takes_records();
     let (mut copies, mut starts) = (BTreeMap::new(), BTreeMap::new());
     for (id, append) in appends {
         match described(sink, &state, id) {
             Ok((local, epoch)) => {
                 copies.insert(local, (epoch, append.batches));
-                // The groups of the link's cut may still need records that the source has deleted since.
-                let needed = state.mirrors().cut_log(local).map(|log| log.start);
-                let start = match needed {
-                    _ if is_full || misses_marker(manager, local, append.start) => append.start,
-                    Some(needed) => append.start.min(needed),
-                    None if awaits_cut => Offset::ZERO,
-                    None => append.start,
-                };
+                let start = allowed_start(sink, manager, &state, local, append.start);
                 starts.insert(local, (id, epoch, start));
             }
             Err(error) => drop(answers.insert(id, Err(error))),
@@ -214,14 +202,40 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
     answers
 }
 
-/// Whether the source has deleted offsets that may have ended a transaction which is open in the copy. Its records
-/// must go too, because the producer's next marker would decide them.
-fn misses_marker(manager: &ReplicationManager, local: PartitionId, source_start: Offset) -> bool {
-    let Some(log) = manager.status(local) else {
-        return false;
-    };
+/// How far a log follows the source's deletions, given what it has before an append.
+fn allowed_start(
+    sink: &NodeSink,
+    manager: &ReplicationManager,
+    state: &ClusterState,
+    local: PartitionId,
+    source_start: Offset,
+) -> Offset {
+    // A full disk reaches no later cut until the deletions have made room. A failover or a backup then refuses the
+    // stored one, because it lacks records.
+    if !manager.takes_records() {
+        return source_start;
+    }
+    let log = manager.status(local);
     let stable = manager.last_stable_offset(local);
-    log.high_watermark < source_start && stable.is_some_and(|stable| stable < log.high_watermark)
+    // The deleted offsets may have ended a transaction that is open here. The producer's next marker would decide it.
+    if let Some((log, stable)) = log.as_ref().zip(stable)
+        && stable < log.high_watermark
+        && log.high_watermark < source_start
+    {
+        return source_start;
+    }
+    // The groups of the link's cut may still need records that the source has deleted since.
+    if let Some(cut) = state.mirrors().cut_log(local) {
+        return source_start.min(cut.start);
+    }
+    // The cuts that wait for their records are not in the metadata, so any record may belong to one.
+    let awaits_cut = state.mirrors().cut(sink.link) == Some(LinkCut::Awaited);
+    let is_empty =
+        log.is_some_and(|log| manager.log_start_with_remote(local, log.log_start) == log.log_end);
+    if awaits_cut && !is_empty {
+        return Offset::ZERO;
+    }
+    source_start
 }
 
 pub(super) async fn read(
