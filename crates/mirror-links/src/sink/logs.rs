@@ -167,10 +167,9 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
     };
     let (mut copies, mut starts) = (BTreeMap::new(), BTreeMap::new());
     for (id, append) in appends {
-        match described(sink, &state, id) {
-            Ok((local, epoch)) => {
+        match prepare(sink, manager, &state, id, append.start).await {
+            Ok((local, epoch, start)) => {
                 copies.insert(local, (epoch, append.batches));
-                let start = allowed_start(sink, manager, &state, local, append.start);
                 starts.insert(local, (id, epoch, start));
             }
             Err(error) => drop(answers.insert(id, Err(error))),
@@ -202,6 +201,30 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
     answers
 }
 
+/// Returns the local id of a log, its leader epoch, and the start that it may have after an append.
+async fn prepare(
+    sink: &NodeSink,
+    manager: &ReplicationManager,
+    state: &ClusterState,
+    id: PartitionId,
+    source_start: Offset,
+) -> Result<(PartitionId, LeaderEpoch, Offset)> {
+    let (local, epoch) = described(sink, state, id)?;
+    let end = manager.status(local).map(|log| log.high_watermark);
+    // The deleted offsets may have ended a transaction that is open here. The producer's next marker would decide
+    // its records, so they go before the append.
+    if let Some((end, stable)) = end.zip(manager.last_stable_offset(local))
+        && stable < end
+        && end < source_start
+    {
+        let trimmed = manager.trim_mirror(local, epoch, end, DEADLINE).await;
+        trimmed.map_err(MirrorError::new)?;
+        return Ok((local, epoch, source_start));
+    }
+    let start = allowed_start(sink, manager, state, local, source_start);
+    Ok((local, epoch, start))
+}
+
 /// How far a log follows the source's deletions, given what it has before an append.
 fn allowed_start(
     sink: &NodeSink,
@@ -215,21 +238,13 @@ fn allowed_start(
     if !manager.takes_records() {
         return source_start;
     }
-    let log = manager.status(local);
-    let stable = manager.last_stable_offset(local);
-    // The deleted offsets may have ended a transaction that is open here. The producer's next marker would decide it.
-    if let Some((log, stable)) = log.as_ref().zip(stable)
-        && stable < log.high_watermark
-        && log.high_watermark < source_start
-    {
-        return source_start;
-    }
     // The groups of the link's cut may still need records that the source has deleted since.
     if let Some(cut) = state.mirrors().cut_log(local) {
         return source_start.min(cut.start);
     }
     // The cuts that wait for their records are not in the metadata, so any record may belong to one.
     let awaits_cut = state.mirrors().cut(sink.link) == Some(LinkCut::Awaited);
+    let log = manager.status(local);
     let is_empty =
         log.is_some_and(|log| manager.log_start_with_remote(local, log.log_start) == log.log_end);
     if awaits_cut && !is_empty {
