@@ -37,6 +37,8 @@ const LOG_APPEND_TIME: u16 = 0x08;
 const TRANSACTIONAL: u16 = 0x10;
 /// The attribute bit of a control batch.
 const CONTROL: u16 = 0x20;
+/// The attribute bit of a batch whose transactional bit a cleaner has cleared. Kafka does not use it.
+const SETTLED: u16 = 0x4000;
 /// Minimum size of a record: one byte each for its length, attributes, two deltas, key and value
 /// lengths, and header count.
 const MIN_RECORD_BYTES: usize = 7;

@@ -16,7 +16,6 @@ mod rest;
 mod resync;
 mod round;
 mod rules;
-mod settling;
 mod thinning;
 mod topics;
 mod view;

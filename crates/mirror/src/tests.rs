@@ -69,6 +69,16 @@ fn transactional(value: &str) -> BatchBuilder {
         .transactional()
 }
 
+/// What a cleaner makes of a batch whose transaction has committed.
+fn settled(plain: BatchBuilder) -> RecordBatch {
+    let plain = plain.producer(PRODUCER.id, PRODUCER.epoch, 0);
+    let mut bytes = plain.build().unwrap().bytes().to_vec();
+    bytes[21] |= 0x40;
+    let crc = crc32c::crc32c(&bytes[21..]);
+    bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+    RecordBatch::split_from(&mut bytes.into()).unwrap()
+}
+
 fn group(name: &str, id: PartitionId, offset: i64) -> Group {
     Group::new(name, GroupKind::Consumer, [(id, at(offset))].into())
 }

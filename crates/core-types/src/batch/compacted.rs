@@ -6,7 +6,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{BatchError, BatchHeader, CRC_COVERS_FROM, HEADER_BYTES, RecordBatch, TRANSACTIONAL};
+use super::{
+    BatchError, BatchHeader, CRC_COVERS_FROM, HEADER_BYTES, RecordBatch, SETTLED, TRANSACTIONAL,
+};
 use crate::cluster::epochs::Offset;
 use crate::limits::MAX_LARGE_BATCH_BYTES;
 
@@ -22,6 +24,11 @@ impl BatchHeader {
     /// Whether the batch only stands for offsets whose batches compaction has removed.
     pub const fn is_gap(&self) -> bool {
         self.record_count == 0 && self.producer_id < 0
+    }
+
+    /// Whether compaction has taken the batch out of its committed transaction.
+    pub const fn is_settled(&self) -> bool {
+        self.attributes & SETTLED != 0
     }
 
     /// Whether the batch is from [`RecordBatch::lost`].
@@ -119,7 +126,7 @@ impl RecordBatch {
     /// This batch without the transactional bit, so that it no longer depends on a marker.
     pub(crate) fn without_transaction(&self) -> Self {
         let mut header = self.header;
-        header.attributes &= !TRANSACTIONAL;
+        header.attributes = header.attributes & !TRANSACTIONAL | SETTLED;
         Self::assemble(header, self.payload())
     }
 

@@ -147,13 +147,6 @@ impl Cuts {
         }
     }
 
-    /// The source has compacted records that the cut from [`Self::next`] needs.
-    pub(super) fn skip(&mut self, now: MonoTime) {
-        self.waiting.pop_front();
-        self.is_current = false;
-        self.note_losses(true, now);
-    }
-
     /// The sink has stored the cut from [`Self::next`].
     pub(super) fn stored(&mut self) {
         self.waiting.pop_front();

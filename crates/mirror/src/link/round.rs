@@ -10,7 +10,7 @@ use super::deletions::Deletions;
 use super::rules::{self, Change, Names};
 use super::view::View;
 use super::watching::{left_behind, recall_defects};
-use super::{Link, group_configs, groups, settling, topics};
+use super::{Link, group_configs, groups, topics};
 use crate::completeness::Completeness;
 use crate::notice::Notice;
 use crate::ports::cut::CutState;
@@ -474,9 +474,6 @@ impl Link {
         let sink = &self.ports.sink;
         let is_stuck = self.snapshots.has_lasting_fault();
         match self.cuts.next(view, is_stuck, self.ports.clock.now()) {
-            Next::Cut(cut) if settling::is_settled(&*self.ports.source, &cut, view).await? => {
-                self.cuts.skip(self.ports.clock.now());
-            }
             Next::Cut(mut cut) => {
                 cuts::keep_hidden(&mut cut, &round.only_here);
                 Deletions::new(&**sink).sift_offsets(&mut cut.groups, &sink.groups().await?);

@@ -19,18 +19,14 @@ pub(super) struct View {
     pub(super) offline: BTreeSet<PartitionId>,
     /// The selected topics that have no copy, such as those whose names are taken.
     pub(super) uncopied: BTreeSet<TopicId>,
-    /// The topics that the source compacts.
-    pub(super) compacted: BTreeSet<TopicId>,
 }
 
 impl View {
     pub(super) fn new(topics: &[Topic], partitions: Answers<Standing>) -> Self {
         let names = topics.iter().map(|t| (t.id, t.name.clone())).gather();
-        let compacted = topics.iter().filter(|t| t.is_compacted());
         Self {
             names,
             partitions,
-            compacted: compacted.map(|t| t.id).gather(),
             ..Self::default()
         }
     }

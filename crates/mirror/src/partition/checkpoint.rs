@@ -66,8 +66,8 @@ pub(crate) struct Checkpoint {
     pub(crate) is_resyncing: bool,
     #[serde(skip)]
     pub(crate) doubt: Option<Doubt>,
-    /// The source's high watermark when the last hole was fetched. Any record below it may have replaced those
-    /// of the hole, so the copy is not the source's log as it was at a lower end.
+    /// The source's high watermark when the last hole or settled batch was fetched. Any record or marker below it
+    /// may have caused that, so the copy is not the source's log as it was at a lower end.
     #[serde(skip)]
     pub(crate) whole_from: Offset,
 }

@@ -218,8 +218,10 @@ impl PartitionCopy {
             return self.halt(Halt::Diverged(Offset::ZERO), stored);
         }
         let hole = self.last_hole(&batches);
+        // No failover could abort such a batch, although its transaction may be open at an earlier cut.
+        let has_settled = batches.iter().any(|it| it.batch.header().is_settled());
         let append = self.extend(batches, fetched.start)?;
-        if hole.is_some() {
+        if hole.is_some() || has_settled {
             self.checkpoint.whole_from = fetched.end;
         }
         // A single fetch is one view of the log. A hole at the end is only inferred, so it is always checked.

@@ -143,6 +143,33 @@ fn a_dropped_marker_stops_the_copy() {
 }
 
 #[test]
+fn a_dropped_commit_marker_stops_the_copy_if_the_next_marker_aborts() {
+    for next in [Outcome::Commit, Outcome::Abort] {
+        let w = World::new();
+        let write = |key| {
+            let batch = keyed(key, Some("a")).producer(PRODUCER.id, PRODUCER.epoch, 0);
+            w.write(TABLE, batch.transactional());
+        };
+        write(1);
+        w.start().settle();
+        w.commit_transaction(TABLE);
+        write(2);
+        let marker = Marker::new(PRODUCER, TransactionNumber::new(1), next);
+        let marker = marker.to_batch(UnixMillis(0)).unwrap();
+        w.source.produce(TABLE, &marker).unwrap();
+        w.source
+            .rewrite(TABLE, at(0), &settled(keyed(1, Some("a"))));
+        let is_kept = |batch: &RecordBatch| batch.header().base() != Some(at(1));
+        w.source.compact(TABLE, is_kept).unwrap();
+        let notices = w.start().settle();
+        match next {
+            Outcome::Commit => assert_eq!(notices, []),
+            _ => assert!(matches!(notices[..], [Notice::Stale { .. }]), "{notices:?}"),
+        }
+    }
+}
+
+#[test]
 fn a_hole_at_the_end_of_a_compacted_log_is_copied() {
     let w = World::new();
     w.write(TABLE, keyed(1, Some("a")));

@@ -84,8 +84,7 @@ fn a_cut_is_not_stored_if_the_source_has_settled_a_transaction_that_was_open_at_
         w.write(OUTPUT, records(1, "lags"));
         w.commit_transaction(TABLE);
         if is_settled {
-            let plain = records(1, "open").producer(PRODUCER.id, PRODUCER.epoch, 0);
-            w.source.rewrite(TABLE, at(2), &plain.build().unwrap());
+            w.source.rewrite(TABLE, at(2), &settled(records(1, "open")));
         }
         link.copy(|id| id != OUTPUT);
         let ends = run(link.link.fail_over_at_cut()).unwrap();

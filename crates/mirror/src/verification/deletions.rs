@@ -3,7 +3,7 @@
 //! Compaction removes a value only if a later record has its key. So a value that only one side has must be
 //! followed by such a record on either side. Only those values are held in memory, so one pass is usually enough.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::transaction::Marker;
 use rivven_core_types::{Offset, PartitionId, RecordCodecs};
@@ -65,10 +65,12 @@ async fn compare(
             until: doubt.until.get(),
             values: Records::new(),
             open: BTreeMap::new(),
+            committed_there: BTreeSet::new(),
+            lacks_commit: false,
         };
         if !unmatched.read(readers, doubt.until).await? {
             shares.extend(share.halves()?);
-        } else if !unmatched.values.is_empty() {
+        } else if unmatched.lacks_commit || !unmatched.values.is_empty() {
             return Ok(Some(false));
         }
     }
@@ -87,6 +89,10 @@ struct Unmatched<'a> {
     values: Records,
     /// The records of each producer's open transaction.
     open: BTreeMap<i64, Records>,
+    /// The producers whose open transaction the source's cleaner has settled, which means that it has committed.
+    committed_there: BTreeSet<i64>,
+    /// Whether the copy aborts such a transaction, because the source has dropped its marker.
+    lacks_commit: bool,
 }
 
 impl Unmatched<'_> {
@@ -115,7 +121,8 @@ impl Unmatched<'_> {
                 if self.count() > MAX_KEYS {
                     return Ok(false);
                 }
-                if until <= base && self.is_settled() {
+                let is_decided = self.is_settled() && self.committed_there.is_empty();
+                if self.lacks_commit || until <= base && is_decided {
                     return Ok(true);
                 }
             }
@@ -140,6 +147,8 @@ impl Unmatched<'_> {
         };
         let header = *any.batch.header();
         if let Some(marker) = Marker::from_batch(&any.batch).map_err(MirrorError::new)? {
+            let has_committed = self.committed_there.remove(&header.producer_id);
+            self.lacks_commit |= has_committed && !marker.outcome.is_commit();
             let ended = self.open.remove(&header.producer_id);
             for (key, record) in ended
                 .filter(|_| marker.outcome.is_commit())
@@ -148,6 +157,13 @@ impl Unmatched<'_> {
                 self.commit(key, record);
             }
             return Ok(());
+        }
+        if let [Some(theirs), Some(ours)] = &sides
+            && ours.base.get() < self.until
+            && ours.batch.header().is_transactional()
+            && !theirs.batch.header().is_transactional()
+        {
+            self.committed_there.insert(header.producer_id);
         }
         let is_same = matches!(&sides, [Some(a), Some(b)] if a.is_same(b));
         if is_same && self.is_settled() && !header.is_transactional() {

@@ -152,6 +152,10 @@ impl World {
         for header in batches.iter().map(RecordBatch::header) {
             let depends = header.is_transactional() && !header.is_control();
             assert!(!depends || header.base() >= Some(settled));
+            // Only transactions have a producer here.
+            let was_transactional = header.producer().is_some() && header.record_count > 0;
+            let has_lost_bit = was_transactional && !header.is_transactional();
+            assert_eq!(header.is_settled(), has_lost_bit);
         }
     }
 
