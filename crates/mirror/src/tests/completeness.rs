@@ -170,6 +170,35 @@ fn a_dropped_commit_marker_stops_the_copy_if_the_next_marker_aborts() {
 }
 
 #[test]
+fn a_late_copy_stops_if_it_commits_a_transaction_that_may_have_aborted() {
+    for (is_late, has_survivor) in [(true, false), (true, true), (false, false)] {
+        let w = World::new();
+        let write = |key, value| {
+            let batch = keyed(key, value).producer(PRODUCER.id, PRODUCER.epoch, 0);
+            w.write(TABLE, batch.transactional());
+        };
+        write(1, None);
+        w.start().settle();
+        // The source removes this offset. The copy cannot know whether it was a marker.
+        write(2, Some("replaced"));
+        write(2, Some("a"));
+        w.commit_transaction(TABLE);
+        let is_kept = |batch: &RecordBatch| {
+            let base = batch.header().base().unwrap();
+            base > at(1) || base == at(0) && has_survivor
+        };
+        w.source.compact(TABLE, is_kept).unwrap();
+        if is_late {
+            w.clock.advance(2 * 24 * 3600 * SECOND);
+        }
+        let notices = w.start().settle();
+        let has_stopped = matches!(notices[..], [Notice::Stale { .. }]);
+        assert_eq!(has_stopped, is_late && !has_survivor, "{notices:?}");
+        assert!(has_stopped || notices.is_empty(), "{notices:?}");
+    }
+}
+
+#[test]
 fn a_hole_at_the_end_of_a_compacted_log_is_copied() {
     let w = World::new();
     w.write(TABLE, keyed(1, Some("a")));

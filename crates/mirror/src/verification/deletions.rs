@@ -3,12 +3,13 @@
 //! Compaction removes a value only if a later record has its key. So a value that only one side has must be
 //! followed by such a record on either side. Only those values are held in memory, so one pass is usually enough.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use rivven_core_types::transaction::Marker;
 use rivven_core_types::{Offset, PartitionId, RecordCodecs};
 
 use super::latest::{DELETED, Keyed, MAX_KEYS, Share, keyed_records, undecodable};
+use super::outcomes::Outcomes;
 use super::reader::Reader;
 use crate::partition::batches::Located;
 use crate::partition::checkpoint::Doubt;
@@ -65,12 +66,11 @@ async fn compare(
             until: doubt.until.get(),
             values: Records::new(),
             open: BTreeMap::new(),
-            committed_there: BTreeSet::new(),
-            lacks_commit: false,
+            outcomes: Outcomes::new(doubt),
         };
         if !unmatched.read(readers, doubt.until).await? {
             shares.extend(share.halves()?);
-        } else if unmatched.lacks_commit || !unmatched.values.is_empty() {
+        } else if unmatched.outcomes.may_differ || !unmatched.values.is_empty() {
             return Ok(Some(false));
         }
     }
@@ -89,10 +89,7 @@ struct Unmatched<'a> {
     values: Records,
     /// The records of each producer's open transaction.
     open: BTreeMap<i64, Records>,
-    /// The producers whose open transaction the source's cleaner has settled, which means that it has committed.
-    committed_there: BTreeSet<i64>,
-    /// Whether the copy aborts such a transaction, because the source has dropped its marker.
-    lacks_commit: bool,
+    outcomes: Outcomes,
 }
 
 impl Unmatched<'_> {
@@ -121,8 +118,8 @@ impl Unmatched<'_> {
                 if self.count() > MAX_KEYS {
                     return Ok(false);
                 }
-                let is_decided = self.is_settled() && self.committed_there.is_empty();
-                if self.lacks_commit || until <= base && is_decided {
+                let is_decided = self.is_settled() && self.outcomes.is_decided();
+                if self.outcomes.may_differ || until <= base && is_decided {
                     return Ok(true);
                 }
             }
@@ -146,9 +143,12 @@ impl Unmatched<'_> {
             return Ok(());
         };
         let header = *any.batch.header();
-        if let Some(marker) = Marker::from_batch(&any.batch).map_err(MirrorError::new)? {
-            let has_committed = self.committed_there.remove(&header.producer_id);
-            self.lacks_commit |= has_committed && !marker.outcome.is_commit();
+        let marker = Marker::from_batch(&any.batch).map_err(MirrorError::new)?;
+        if let [theirs, Some(ours)] = &sides {
+            let outcome = marker.map(|marker| marker.outcome);
+            self.outcomes.take(ours, outcome, theirs.as_ref());
+        }
+        if let Some(marker) = marker {
             let ended = self.open.remove(&header.producer_id);
             for (key, record) in ended
                 .filter(|_| marker.outcome.is_commit())
@@ -157,13 +157,6 @@ impl Unmatched<'_> {
                 self.commit(key, record);
             }
             return Ok(());
-        }
-        if let [Some(theirs), Some(ours)] = &sides
-            && ours.base.get() < self.until
-            && ours.batch.header().is_transactional()
-            && !theirs.batch.header().is_transactional()
-        {
-            self.committed_there.insert(header.producer_id);
         }
         let is_same = matches!(&sides, [Some(a), Some(b)] if a.is_same(b));
         if is_same && self.is_settled() && !header.is_transactional() {
