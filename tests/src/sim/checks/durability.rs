@@ -125,6 +125,17 @@ fn gather(ctx: &RunContext) -> Vec<NodeReplicas> {
         .collect();
     let mut history = ctx.history();
     for NodeReplicas { node, statuses } in &running {
+        // A replica that was moved away has deleted its log. If it is moved back, it starts a new one.
+        let state = node.coordinator.cluster_state();
+        if let Some(local) = node.coordinator.session().local {
+            let has_left = |id| {
+                state
+                    .partition(&id)
+                    .is_some_and(|it| !it.is_replica(local.id))
+            };
+            let promised = &mut history.promised;
+            promised.retain(|(n, id), _| *n != node.number || !has_left(*id));
+        }
         for (id, seen) in history
             .partitions
             .iter_mut()
