@@ -213,9 +213,10 @@ impl Archive {
                 None if status.newest_backup > Some(after) && status.running_backup.is_none() => {
                     break;
                 }
-                problem => self
-                    .ctx
-                    .log(format!("the bucket has not settled: {problem:?}")),
+                problem => self.ctx.log(format!(
+                    "the bucket has not settled: {problem:?}, running {:?}",
+                    status.running_backup
+                )),
             }
         }
         Some(

@@ -13,7 +13,10 @@ use crate::service::ports::{ExportRequest, Exported, Metadata};
 use crate::service::{Bucket, DEADLINE, ProblemKind, Result, ownership};
 use crate::{BoxFuture, Offset, PartitionId, Writer, planner};
 
-const STEP_DEADLINE: Duration = Duration::from_secs(300);
+/// How long a step may take, in intervals. A lost response shows only then.
+const STEP_INTERVALS: u32 = 60;
+/// A step uploads for some seconds, however short the interval is.
+const MIN_STEP_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Has the partition's leaders take steps until it is complete, and records each.
 pub(super) fn copy<'a>(
@@ -43,7 +46,8 @@ async fn ask_leader(bucket: Bucket<'_>, step: &Step) -> Result<Step> {
         .ok_or_else(|| lasting("its topic was deleted before the backup had its records"))?;
     let to = asked.ok_or_else(|| passing("it has no leader"))?;
     let is_replaced = |state: &dyn Metadata| leader(state) != Some(asked);
-    let answer = bucket.node.copy_on(to, step.clone(), STEP_DEADLINE);
+    let deadline = bucket.intervals(STEP_INTERVALS).max(MIN_STEP_DEADLINE);
+    let answer = bucket.node.copy_on(to, step.clone(), deadline);
     match select(answer, bucket.node.wait_until(&is_replaced)).await {
         Either::Left((answer, _)) => answer,
         Either::Right(_) => Err(passing("its leader has changed")),
