@@ -344,7 +344,9 @@ impl Consumer {
         let mut rack: Arc<[BrokerId]> = Arc::default();
         while ctx.violation().is_none() {
             pause(&mut rng, 50).await;
-            if rng.below(50) == 0 {
+            // A fetch brings one chunk of tiered history, so a consumer that kept starting anew would rarely
+            // reach the end of a long one.
+            if rng.below(50) == 0 && !ctx.draining.load(Ordering::Relaxed) {
                 // A new group member starts from the beginning and must read the same records.
                 position = Offset::ZERO;
             }
