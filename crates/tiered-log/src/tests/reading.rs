@@ -248,7 +248,9 @@ async fn a_steady_reader_does_not_starve_the_reader_of_a_large_chunk() {
         let sealed = writer.seal(NOW, &bucket.entropy).unwrap();
         [sealed.store(&*bucket.store).await.unwrap()]
     };
-    let (small, large) = (store(&[300_000; 60]).await, store(&[4 << 20]).await);
+    let small = store(&[300_000; 60]).await;
+    let large = store(&[4 << 20]).await;
+    // The clock is paused, so the sleeps only set the pace in simulated time.
     for max_bytes in [1 << 20, 8 << 20] {
         let reader = Arc::new(Reader::new(bucket.store.clone(), 8 << 20));
         let running = reader.clone();
