@@ -1,6 +1,7 @@
 //! Carries records from the source to the sink.
 
 mod checking;
+mod markers;
 mod probes;
 
 use std::collections::BTreeMap;
@@ -156,6 +157,7 @@ impl Copier {
             self.look_for_holes().await;
             self.advance_checks(began);
             let writes = self.fetch(began).await;
+            let writes = self.add_markers(writes).await;
             let is_idle = writes.values().all(|write| write.step.append.is_none());
             self.store(writes).await;
             if is_idle {
@@ -337,6 +339,20 @@ impl Copier {
         }
         self.next_round = began + pause;
         writes
+    }
+
+    async fn add_markers(
+        &mut self,
+        writes: BTreeMap<PartitionId, Writing>,
+    ) -> BTreeMap<PartitionId, Writing> {
+        let mut completed = BTreeMap::new();
+        for (id, mut write) in writes {
+            match markers::complete(&self.ports, id, &mut write.copy, write.step).await {
+                Ok(step) => drop(completed.insert(id, Writing { step, ..write })),
+                Err(error) => self.fail(id, error),
+            }
+        }
+        completed
     }
 
     async fn store(&mut self, mut writes: BTreeMap<PartitionId, Writing>) {

@@ -4,3 +4,4 @@ pub(crate) mod agreement;
 pub(crate) mod batches;
 pub(crate) mod checkpoint;
 pub(crate) mod copy;
+pub(crate) mod transactions;

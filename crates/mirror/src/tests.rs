@@ -6,6 +6,7 @@ mod comparison;
 mod completeness;
 mod cut_over;
 mod cuts;
+mod dropped_markers;
 mod group_configs;
 mod model;
 mod moving;
@@ -72,8 +73,13 @@ fn transactional(value: &str) -> BatchBuilder {
 /// What a cleaner makes of a batch whose transaction has committed.
 fn settled(plain: BatchBuilder) -> RecordBatch {
     let plain = plain.producer(PRODUCER.id, PRODUCER.epoch, 0);
-    let mut bytes = plain.build().unwrap().bytes().to_vec();
+    settle(&plain.build().unwrap())
+}
+
+fn settle(batch: &RecordBatch) -> RecordBatch {
+    let mut bytes = batch.bytes().to_vec();
     bytes[21] |= 0x40;
+    bytes[22] &= !0x10;
     let crc = crc32c::crc32c(&bytes[21..]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     RecordBatch::split_from(&mut bytes.into()).unwrap()

@@ -2,8 +2,7 @@
 
 pub(crate) mod deletions;
 mod latest;
-mod outcomes;
-mod reader;
+pub(crate) mod reader;
 
 use rivven_core_types::{Offset, PartitionId, RecordCodecs};
 

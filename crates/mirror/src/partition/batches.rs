@@ -1,6 +1,9 @@
-//! Turns the bytes of a fetch into batches, and makes the gaps that keep a log contiguous.
+//! Turns the bytes of a fetch into batches, and makes those that stand for what the source has removed.
 
-use rivven_core_types::{BatchError, BatchHeader, Bytes, LeaderEpoch, Offset, RecordBatch};
+use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumber};
+use rivven_core_types::{
+    BatchError, BatchHeader, Bytes, LeaderEpoch, Offset, RecordBatch, UnixMillis,
+};
 
 use crate::ports::MirrorError;
 
@@ -8,6 +11,8 @@ use crate::ports::MirrorError;
 const MAGIC_AT: usize = 16;
 /// The most offsets that one hole may have. That takes 65,536 gaps, or 4 MB.
 const MAX_HOLE: u64 = 1 << 47;
+/// The timestamp of a [`stand_in`]. Any other marker has the time at which it was written.
+const NO_TIME: UnixMillis = UnixMillis(-1);
 
 /// A batch whose offsets and epoch are valid.
 #[derive(Debug)]
@@ -23,6 +28,9 @@ impl Located {
     /// last offset of `copied`. Compaction keeps a batch's offsets, and may change its attributes.
     pub(crate) fn contradicts(&self, copied: &BatchHeader) -> bool {
         let own = self.batch.header();
+        if is_stand_in(own) || is_stand_in(copied) {
+            return false;
+        }
         let has_moved = (own.base(), own.end_offset()) != (copied.base(), copied.end_offset());
         let has_changed = own.attributes == copied.attributes && own.crc != copied.crc;
         own.is_dense() && own.base() < copied.end_offset() && (has_moved || has_changed)
@@ -77,6 +85,22 @@ fn next(bytes: &mut Bytes, offset: Offset) -> Result<Located, BatchError> {
         }),
         _ => Err(BatchError::Inconsistent("its offset is negative")),
     }
+}
+
+/// A marker that the copy gets at `base`, in place of the batch `replaced` or of a part of it.
+pub(crate) fn stand_in(
+    producer: Producer,
+    outcome: Outcome,
+    base: Offset,
+    replaced: &BatchHeader,
+) -> Result<RecordBatch, MirrorError> {
+    let marker = Marker::new(producer, TransactionNumber::new(0), outcome);
+    let batch = marker.to_batch(NO_TIME).map_err(MirrorError::new)?;
+    Ok(batch.restamped(base, LeaderEpoch::new(replaced.leader_epoch)))
+}
+
+const fn is_stand_in(header: &BatchHeader) -> bool {
+    header.is_control() && header.max_timestamp == NO_TIME.0
 }
 
 /// Adds gaps for the offsets from `base` up to `end`.

@@ -8,6 +8,7 @@ use rivven_core_types::{
 
 use super::batches::{self, Located};
 use super::checkpoint::{Checkpoint, Doubt, Halt, MAX_EPOCHS, Sighting};
+use super::transactions::OpenTransactions;
 use crate::ports::MirrorError;
 use crate::ports::sink::{Append, LocalLog};
 use crate::ports::source::{Bounds, Fetch, Fetched};
@@ -57,6 +58,8 @@ pub(crate) struct PartitionCopy {
     hole_end: Option<Offset>,
     /// A doubt that a comparison has settled, and whether the copy has passed.
     verdict: Option<(Doubt, bool)>,
+    /// `None` until a hole has made them matter.
+    pub(crate) open: Option<OpenTransactions>,
 }
 
 impl PartitionCopy {
@@ -75,6 +78,7 @@ impl PartitionCopy {
             starved: None,
             hole_end: None,
             verdict: None,
+            open: None,
         }
     }
 
@@ -102,6 +106,14 @@ impl PartitionCopy {
 
     pub(crate) const fn is_halted(&self) -> bool {
         self.checkpoint.halt.is_some()
+    }
+
+    pub(crate) const fn leader_epoch(&self) -> LeaderEpoch {
+        self.leader_epoch
+    }
+
+    pub(crate) const fn has_doubt(&self) -> bool {
+        self.checkpoint.doubt.is_some()
     }
 
     /// The doubt to settle next. That waits until the copy has caught up, so that one comparison is enough.
@@ -245,6 +257,34 @@ impl PartitionCopy {
             end: fetched.end,
         });
         Ok(Step { checkpoint, append })
+    }
+
+    /// Adds the stand-ins that are due to the result of [`Self::take`]. `source_end` is the high watermark at
+    /// which the source's batches have decided them.
+    pub(crate) fn end_transactions(
+        &mut self,
+        mut open: OpenTransactions,
+        mut step: Step,
+        source_end: Offset,
+    ) -> Result<Step, MirrorError> {
+        // Any record below that end may have replaced those that a stand-in aborts.
+        if open.has_due() && self.checkpoint.whole_from < source_end {
+            self.checkpoint.whole_from = source_end;
+            step.checkpoint = Some(self.checkpoint.encode()?);
+        }
+        if let Some(append) = &mut step.append {
+            match open.take(std::mem::take(&mut append.batches))? {
+                Some(batches) => append.batches = batches,
+                None => return self.halt_as_stale(),
+            }
+        }
+        self.open = Some(open);
+        Ok(step)
+    }
+
+    /// Returns the step to store instead of the last one.
+    pub(crate) fn halt_as_stale(&mut self) -> Result<Step, MirrorError> {
+        self.halt(Halt::Stale, self.checkpoint.clone())
     }
 
     fn halt(&mut self, halt: Halt, stored: Checkpoint) -> Result<Step, MirrorError> {

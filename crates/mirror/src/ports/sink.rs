@@ -65,7 +65,8 @@ pub trait Sink: Send + Sync {
     fn append(&self, appends: BTreeMap<PartitionId, Append>) -> BoxFuture<'_, Answers<()>>;
 
     /// Reads committed batches as [`crate::Source::fetch`] does. [`crate::verify`] and a reversed link
-    /// need it. Without it, a copier detects a loss at the source only by leader epochs.
+    /// need it. Without it, a copier detects a loss at the source only by leader epochs, and a dropped tombstone
+    /// or marker only by the time.
     fn read(
         &self,
         _partition: PartitionId,

@@ -9,7 +9,6 @@ use rivven_core_types::transaction::Marker;
 use rivven_core_types::{Offset, PartitionId, RecordCodecs};
 
 use super::latest::{DELETED, Keyed, MAX_KEYS, Share, keyed_records, undecodable};
-use super::outcomes::Outcomes;
 use super::reader::Reader;
 use crate::partition::batches::Located;
 use crate::partition::checkpoint::Doubt;
@@ -66,11 +65,10 @@ async fn compare(
             until: doubt.until.get(),
             values: Records::new(),
             open: BTreeMap::new(),
-            outcomes: Outcomes::new(doubt),
         };
         if !unmatched.read(readers, doubt.until).await? {
             shares.extend(share.halves()?);
-        } else if unmatched.outcomes.may_differ || !unmatched.values.is_empty() {
+        } else if !unmatched.values.is_empty() {
             return Ok(Some(false));
         }
     }
@@ -89,7 +87,6 @@ struct Unmatched<'a> {
     values: Records,
     /// The records of each producer's open transaction.
     open: BTreeMap<i64, Records>,
-    outcomes: Outcomes,
 }
 
 impl Unmatched<'_> {
@@ -118,8 +115,7 @@ impl Unmatched<'_> {
                 if self.count() > MAX_KEYS {
                     return Ok(false);
                 }
-                let is_decided = self.is_settled() && self.outcomes.is_decided();
-                if self.outcomes.may_differ || until <= base && is_decided {
+                if until <= base && self.is_settled() {
                     return Ok(true);
                 }
             }
@@ -143,13 +139,10 @@ impl Unmatched<'_> {
             return Ok(());
         };
         let header = *any.batch.header();
-        let marker = Marker::from_batch(&any.batch).map_err(MirrorError::new)?;
-        if let [theirs, Some(ours)] = &sides {
-            let outcome = marker.map(|marker| marker.outcome);
-            self.outcomes.take(ours, outcome, theirs.as_ref());
-        }
-        if let Some(marker) = marker {
-            let ended = self.open.remove(&header.producer_id);
+        // The copy's marker counts, because it may be a stand-in with another outcome.
+        let ours = sides[1].as_ref().unwrap_or(any);
+        if let Some(marker) = Marker::from_batch(&ours.batch).map_err(MirrorError::new)? {
+            let ended = self.open.remove(&marker.producer.id.get());
             for (key, record) in ended
                 .filter(|_| marker.outcome.is_commit())
                 .unwrap_or_default()

@@ -8,26 +8,29 @@ use crate::partition::batches::{self, Located};
 use crate::ports::source::{Fetch, Fetched};
 use crate::ports::{MirrorError, Ports, answer};
 
-const READ_BYTES: usize = 4 << 20;
+/// Reads double in size, because some readers need only the first batch.
+const FIRST_READ_BYTES: usize = 64 << 10;
+const MAX_READ_BYTES: usize = 4 << 20;
 const ATTEMPTS: u32 = 4;
 /// So many empty reads in a row show that a compacted log ends with a hole.
 const READS_OF_A_HOLE: u32 = 3;
 
-pub(super) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     ports: &'a Ports,
     partition: PartitionId,
     /// The source's leader epoch, or `None` to read the sink.
     source_epoch: Option<LeaderEpoch>,
     offset: Offset,
+    read_bytes: usize,
     may_end_with_hole: bool,
     unread: VecDeque<Located>,
     /// The high watermark at the last read.
-    pub(super) end: Offset,
+    pub(crate) end: Offset,
 }
 
 impl<'a> Reader<'a> {
     /// Returns the readers of the source and of the sink.
-    pub(super) fn of_both(
+    pub(crate) fn of_both(
         ports: &'a Ports,
         partition: PartitionId,
         leader_epoch: LeaderEpoch,
@@ -39,6 +42,7 @@ impl<'a> Reader<'a> {
             partition,
             source_epoch,
             offset,
+            read_bytes: FIRST_READ_BYTES,
             may_end_with_hole: is_compacted && source_epoch.is_some(),
             unread: VecDeque::new(),
             end: offset,
@@ -51,6 +55,7 @@ impl<'a> Reader<'a> {
             ports,
             partition,
             offset,
+            read_bytes,
             ..
         } = *self;
         let mut attempt = 1;
@@ -63,11 +68,11 @@ impl<'a> Reader<'a> {
                         offset,
                     };
                     answer(
-                        &mut ports.source.fetch(vec![fetch], READ_BYTES).await,
+                        &mut ports.source.fetch(vec![fetch], read_bytes).await,
                         partition,
                     )
                 }
-                None => ports.sink.read(partition, offset, READ_BYTES).await,
+                None => ports.sink.read(partition, offset, read_bytes).await,
             };
             if read.is_ok() || attempt == ATTEMPTS {
                 return read;
@@ -77,7 +82,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next batch that has records and begins below `limit`.
-    pub(super) async fn next_below(
+    pub(crate) async fn next_below(
         &mut self,
         limit: Offset,
     ) -> Result<Option<Located>, MirrorError> {
@@ -87,6 +92,7 @@ impl<'a> Reader<'a> {
             let fetched = self.read().await?;
             self.unread = batches::split(fetched.batches, offset)?.into();
             self.end = fetched.end;
+            self.read_bytes = MAX_READ_BYTES.min(2 * self.read_bytes);
             empty_reads = if self.unread.is_empty() {
                 empty_reads + 1
             } else {

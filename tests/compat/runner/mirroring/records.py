@@ -6,7 +6,7 @@ import time
 from confluent_kafka.cimpl import NewPartitions
 
 from ..clusters import Kafka, Rivven
-from ..frameworks.client import Record, expect_equal, latest
+from ..frameworks.client import REQUEST_SECONDS, Record, expect_equal, latest
 from ..processes import Failure
 from . import wire
 from .link import Link, Side, expect, numbered
@@ -15,6 +15,7 @@ CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 YEAR_2001_MS = 1_000_000_000_000
 HIGH_START = 5_000_000_000
 POLICY_VIOLATION = 44
+EMPTY_BATCH_BYTES = 61
 
 
 def batches(link: Link) -> None:
@@ -185,6 +186,53 @@ def compaction(link: Link) -> None:
     expect_equal("the values after the resync", _values(target, topic), _values(source, topic))
     expect("the number of keys", len(_values(target, topic)), 52)
     link.run("verify")
+
+
+def dropped_abort(link: Link) -> None:
+    """The source drops the abort of a transaction that is open in the copy. It stays aborted."""
+    source, target, topic = link.source, link.target, link.name
+    usual = {
+        "segment.ms": "604800000",
+        "min.cleanable.dirty.ratio": "0.5",
+        "delete.retention.ms": "86400000",
+    }
+    prompt = {
+        "segment.ms": "1000",
+        "min.cleanable.dirty.ratio": "0.00001",
+        "delete.retention.ms": "1000",
+    }
+    source.create(topic, 1, {"cleanup.policy": "compact"} | usual)
+    producer = source.transactional(topic)
+
+    def send(text: bytes) -> None:
+        producer.begin_transaction()
+        for record in numbered(topic, range(10), text):
+            producer.produce(topic, record.value, record.key)
+        expect("the number of unsent records", producer.flush(REQUEST_SECONDS), 0)
+
+    def is_abort_gone() -> bool:
+        source.write([Record(topic, b"clock", b"%f" % time.time())])
+        return len(source.batches(topic).get(10, b"")) <= EMPTY_BATCH_BYTES
+
+    send(b"aborted")
+    link.add()
+    target.until("the open transaction is copied", lambda: target.end(topic) == 10)
+    link.run("pause")
+    producer.abort_transaction(REQUEST_SECONDS)
+    send(b"committed")
+    producer.commit_transaction(REQUEST_SECONDS)
+    # The link never sees these values.
+    for key, value in prompt.items():
+        source.set_config("topic", topic, key, value)
+    source.until("the abort is compacted away", is_abort_gone)
+    for key, value in usual.items():
+        source.set_config("topic", topic, key, value)
+    link.run("resume")
+    link.catch_up()
+    aborted = [r for r in target.read(topic) if (r.value or b"").startswith(b"aborted")]
+    expect("the aborted records that the copy returns", aborted, [])
+    expect_equal("the latest values", _values(target, topic), _values(source, topic))
+    link.run("verify", says="no difference")
 
 
 def starts(link: Link) -> None:

@@ -21,7 +21,7 @@ ANY_VERSION: tuple[Step, ...] = (
     records.unclean,
     groups.lagging,
 )
-CURRENT_VERSIONS = (*ANY_VERSION, groups.epochs, groups.queue)
+CURRENT_VERSIONS = (*ANY_VERSION, records.dropped_abort, groups.epochs, groups.queue)
 
 
 def _run(stage: Stage, source: Cluster, *steps: Step) -> None:
