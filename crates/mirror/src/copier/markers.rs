@@ -2,6 +2,7 @@
 
 use rivven_core_types::{LeaderEpoch, Offset, PartitionId, RecordBatch};
 
+use crate::partition::batches::is_stand_in;
 use crate::partition::copy::{PartitionCopy, Step};
 use crate::partition::transactions::{OpenTransactions, is_hole};
 use crate::ports::sink::unreadable;
@@ -83,6 +84,10 @@ async fn read_open(
         let Some(located) = located else {
             return Ok(open);
         };
+        if is_stand_in(located.batch.header()) {
+            // It may have filled a whole hole.
+            open.note_hole();
+        }
         open.note(located.batch.header());
         next = located.end;
     }

@@ -99,7 +99,7 @@ pub(crate) fn stand_in(
     Ok(batch.restamped(base, LeaderEpoch::new(replaced.leader_epoch)))
 }
 
-const fn is_stand_in(header: &BatchHeader) -> bool {
+pub(crate) const fn is_stand_in(header: &BatchHeader) -> bool {
     header.is_control() && header.max_timestamp == NO_TIME.0
 }
 

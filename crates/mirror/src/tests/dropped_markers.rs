@@ -220,11 +220,13 @@ fn a_copy_stops_if_the_marker_was_the_last_batch_of_the_source() {
     assert_eq!(w.copied(), []);
 }
 
-/// Producers, and a cleaner that drops each marker and tombstone as early as it may.
+/// Producers, and a cleaner that drops each tombstone at once, and markers in any order.
 struct History {
     world: World,
     rng: Rng,
     producers: u64,
+    /// With more keys, the holes are smaller.
+    keys: u8,
     has_tombstones: bool,
     /// Whether the cleaner takes committed batches out of their transactions. Kafka's does not.
     settles: bool,
@@ -241,9 +243,9 @@ impl History {
 
     fn event(&mut self) {
         let id = self.rng.below(self.producers).cast_signed();
-        let key = self.rng.next_u64().to_le_bytes()[0] % 6;
+        let key = self.rng.next_u64().to_le_bytes()[0] % self.keys;
         match self.rng.below(20) {
-            0 => self.clean(),
+            0 | 7 => self.clean(),
             1 if self.has_tombstones => self.world.send(id, key, None),
             2..5 => self.world.end(id, Outcome::Commit),
             5..7 => self.world.end(id, Outcome::Abort),
@@ -253,12 +255,11 @@ impl History {
 
     fn clean(&mut self) {
         let log = self.source();
-        // Only markers below the last stable offset decide.
-        let ends_later = |(marker, _): &(&i64, _)| **marker >= log.stable;
-        let later = log.ended.iter().filter(ends_later);
-        let mut kept = BTreeSet::from_iter(later.flat_map(|(_, ended)| ended.clone()));
-        kept.extend(log.values().into_values().map(|(offset, _)| offset));
+        let mut kept = BTreeSet::from_iter(log.values().into_values().map(|(offset, _)| offset));
         for (marker, ended) in &log.ended {
+            if self.rng.below(3) > 0 {
+                kept.insert(*marker);
+            }
             if self.settles && *marker < log.stable {
                 for offset in ended.iter().filter(|offset| kept.contains(offset)) {
                     let settled = settle(&log.committed[offset]);
@@ -287,6 +288,16 @@ impl History {
         }
     }
 
+    fn new_copier(&mut self) -> Copier {
+        let mut sizes = [170, 250, 1 << 20];
+        self.rng.shuffle(&mut sizes);
+        let config = CopierConfig {
+            max_bytes: sizes[0],
+            ..CopierConfig::default()
+        };
+        Copier::new(config, self.world.ports())
+    }
+
     fn round(&mut self, copier: &mut Copier) {
         let mut round = pin!(copier.round());
         while self.rng.below(100) > 0 && poll(round.as_mut()).is_pending() {
@@ -297,24 +308,20 @@ impl History {
     }
 }
 
-/// Returns whether the copy has stopped. A rough history has tombstones, and calls that fail.
+/// Returns whether the copy has stopped. In a rough history calls fail, and some have tombstones.
 fn play(seed: u64, producers: u64, is_rough: bool) -> bool {
     let w = World::new();
     let mut history = History {
         world: w.clone(),
         rng: Rng::new(seed),
         producers,
-        has_tombstones: is_rough,
+        keys: if seed % 4 < 2 { 6 } else { 60 },
+        has_tombstones: is_rough && seed.is_multiple_of(5),
         settles: seed.is_multiple_of(2),
         committed: BTreeSet::new(),
     };
-    let config = CopierConfig {
-        max_bytes: [1, 300, 1 << 20][usize::try_from(seed % 3).unwrap()],
-        ..CopierConfig::default()
-    };
-    let mut running = w.start_with(LinkConfig::default(), config);
-    let topics = running.sync().topics;
-    running.copier.assign(&topics, |id| id == TABLE);
+    let topics = w.start().sync().topics;
+    let mut copier = history.new_copier();
     if is_rough {
         w.source.fail(5, seed);
         w.sink.fail(10, seed);
@@ -324,7 +331,11 @@ fn play(seed: u64, producers: u64, is_rough: bool) -> bool {
             history.event();
         }
         w.clock.advance(5 * SECOND);
-        history.round(&mut running.copier);
+        if history.rng.below(2) == 0 {
+            copier = history.new_copier();
+        }
+        copier.assign(&topics, |id| id == TABLE);
+        history.round(&mut copier);
         history.check();
     }
     w.source.fail(0, 0);
