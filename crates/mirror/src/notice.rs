@@ -42,7 +42,7 @@ pub enum Notice {
     Diverged { topic: TopicName, partition: u32 },
     /// The copy has missed tombstones, or cannot rule that out. It stops until [`crate::Link::resync`].
     #[error(
-        "{topic}-{partition} may have missed deletions or the end of a transaction, which the source dropped before they were copied; raise its delete.retention.ms there, and a resync then empties the copy and starts again"
+        "{topic}-{partition} may have missed deletions or the end of a transaction, because the source compacted offsets before they were copied; raise its delete.retention.ms and min.compaction.lag.ms there, and a resync then empties the copy and starts again"
     )]
     Stale { topic: TopicName, partition: u32 },
     /// A resync has removed records that groups may depend on.
