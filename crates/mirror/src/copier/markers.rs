@@ -36,6 +36,7 @@ pub(super) async fn complete(
         }
         None => return Ok(step),
     };
+    let has_crossed_hole = open.in_doubt().is_some();
     open.look_ahead(&append.batches);
     let mut source_end = Offset::ZERO;
     if let Some(in_doubt) = open.in_doubt() {
@@ -44,6 +45,12 @@ pub(super) async fn complete(
             return copy.halt_as_stale();
         }
         let start = in_doubt.start.max(append.start);
+        if has_crossed_hole {
+            let [mut theirs, _] = Reader::of_both(ports, id, epoch, start, false);
+            while let Some(located) = theirs.next_below(end).await? {
+                open.note_missed(&located)?;
+            }
+        }
         let [mut theirs, _] = Reader::of_both(ports, id, epoch, start, false);
         while let Some(rest) = open.in_doubt()
             && let Some(survivor) = theirs.next_below(rest.end).await?

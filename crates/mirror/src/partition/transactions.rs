@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use rivven_core_types::transaction::{Outcome, Producer};
+use rivven_core_types::transaction::{Marker, Outcome, Producer};
 use rivven_core_types::{BatchHeader, Offset, ProducerId, RecordBatch};
 
 use super::batches::{self, Located};
@@ -30,6 +30,8 @@ struct Open {
     /// transaction, even if the copy has no marker before it.
     batches: Range<Offset>,
     ending: Ending,
+    /// The outcome of a marker that the source has where the copy has a hole.
+    missed: Option<Outcome>,
 }
 
 /// The transactions that are open at the end of a copy.
@@ -65,6 +67,7 @@ impl OpenTransactions {
                 producer,
                 batches: earlier.map_or(own.start, |open| open.batches.start)..own.end,
                 ending: Ending::Ahead,
+                missed: None,
             };
             self.0.insert(producer.id, open);
         }
@@ -100,7 +103,20 @@ impl OpenTransactions {
         ranges.reduce(|a, b| a.start.min(b.start)..a.end.max(b.end))
     }
 
-    /// Takes a batch that the source still has at these offsets.
+    /// Takes a batch that the source has below the copy's end. A hole there may have come from another replica, whose
+    /// cleaner was ahead.
+    pub(crate) fn note_missed(&mut self, theirs: &Located) -> Result<(), MirrorError> {
+        if let Some(marker) = Marker::from_batch(&theirs.batch).map_err(MirrorError::new)?
+            && let Some(open) = self.0.get_mut(&marker.producer.id)
+            && open.batches.end <= theirs.base
+        {
+            open.missed.get_or_insert(marker.outcome);
+        }
+        Ok(())
+    }
+
+    /// Takes a batch that the source still has at the offsets of [`Self::in_doubt`]. It must have been read after the
+    /// fetch and after the missed markers, because it proves only that its marker has not been dropped so far.
     pub(crate) fn note_survivor(&mut self, theirs: &Located) {
         let header = theirs.batch.header();
         let open = header.producer().and_then(|(id, ..)| self.0.get_mut(&id));
@@ -110,14 +126,14 @@ impl OpenTransactions {
         };
         open.batches.start = theirs.base;
         open.ending = if header.is_transactional() {
-            Ending::Ahead
+            open.missed.map_or(Ending::Ahead, Ending::Due)
         } else {
             // A cleaner settles only what has committed.
             Ending::Due(Outcome::Commit)
         };
     }
 
-    /// Notes that the source has no further batch at these offsets. It returns none of the records that are
+    /// Notes that the source has no further batch at those offsets. It returns none of the records that are
     /// still in doubt, whatever their outcome was. After an abort, neither does the copy.
     pub(crate) fn abort_the_rest(&mut self) {
         for open in self.0.values_mut() {

@@ -195,6 +195,14 @@ impl MemorySource {
         self.with(id, replace).unwrap();
     }
 
+    /// Elects a replica that has these batches, because its cleaner is behind.
+    #[cfg(test)]
+    pub(crate) fn elect_with(&self, id: PartitionId, batches: Vec<RecordBatch>) {
+        let replace = |partition: &mut Partition| partition.log.batches = batches;
+        self.with(id, replace).unwrap();
+        self.elect(id, Offset::MAX).unwrap();
+    }
+
     /// Returns the batches of a log.
     pub fn batches(&self, id: PartitionId) -> Result<Vec<RecordBatch>, MirrorError> {
         self.with(id, |partition| partition.log.batches.clone())

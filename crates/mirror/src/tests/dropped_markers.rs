@@ -147,6 +147,51 @@ fn two_open_and_one_offset() -> World {
     w
 }
 
+fn copy_once(w: &World) {
+    let mut link = w.start();
+    let topics = link.sync().topics;
+    link.copier.assign(&topics, |id| id == TABLE);
+    run(link.copier.round());
+}
+
+/// The hole has room only for the stand-in of A, so B stays open.
+fn cross_the_hole(w: &World) {
+    copy_once(w);
+    assert_eq!((w.log(TABLE).stable, w.log(TABLE).end), (at(1), at(4)));
+}
+
+#[test]
+fn a_new_leader_that_still_has_a_dropped_marker_gives_its_outcome() {
+    let w = two_open_and_one_offset();
+    w.write(TABLE, keyed(1, Some("a")));
+    let uncleaned = w.source.batches(TABLE).unwrap();
+    w.remove(&[0, 1, 2]);
+    cross_the_hole(&w);
+
+    w.source.elect_with(TABLE, uncleaned);
+    w.end(A, Outcome::Commit);
+    w.end(B, Outcome::Commit);
+    assert_eq!(w.start().settle(), []);
+    assert_eq!(w.copied(), [3]);
+}
+
+#[test]
+fn a_tombstone_that_only_the_new_leader_has_is_a_missed_deletion() {
+    let w = World::new();
+    w.write(TABLE, keyed(1, Some("deleted")));
+    w.start().settle();
+    w.write(TABLE, keyed(1, None));
+    w.write(TABLE, keyed(2, Some("b")));
+    w.remove(&[0]);
+    let with_tombstone = w.source.batches(TABLE).unwrap();
+    w.remove(&[1]);
+    copy_once(&w);
+    assert_eq!(w.copied(), [0, 2]);
+
+    w.source.elect_with(TABLE, with_tombstone);
+    assert!(is_stale(&w.start().settle()));
+}
+
 #[test]
 fn a_stand_in_that_replaces_the_last_marker_is_no_divergence() {
     let w = two_open_and_one_offset();
@@ -167,12 +212,7 @@ fn a_later_settled_batch_does_not_commit_a_transaction_after_a_restart() {
     let later = &w.source.batches(TABLE).unwrap()[3];
     w.source.rewrite(TABLE, at(3), &settle(later));
     w.remove(&[0, 1, 2]);
-    // The hole has room only for the stand-in of A.
-    let mut link = w.start();
-    let topics = link.sync().topics;
-    link.copier.assign(&topics, |id| id == TABLE);
-    run(link.copier.round());
-    assert_eq!((w.log(TABLE).stable, w.log(TABLE).end), (at(1), at(4)));
+    cross_the_hole(&w);
 
     w.end(B, Outcome::Commit);
     assert_eq!(w.start().settle(), []);
@@ -228,15 +268,23 @@ struct History {
     /// With more keys, the holes are smaller.
     keys: u8,
     has_tombstones: bool,
+    has_elections: bool,
     /// Whether the cleaner takes committed batches out of their transactions. Kafka's does not.
     settles: bool,
     /// All records that have ever been readable at the source.
     committed: BTreeSet<i64>,
+    /// The log of a replica that no cleaner has worked on.
+    uncleaned: BTreeMap<i64, RecordBatch>,
 }
 
 impl History {
     fn source(&mut self) -> Reading {
-        let reading = Reading::of(&self.world.source.batches(TABLE).unwrap());
+        let log = self.world.source.batches(TABLE).unwrap();
+        let reading = Reading::of(&log);
+        for batch in log {
+            let offset = batch.header().base_offset;
+            self.uncleaned.entry(offset).or_insert(batch);
+        }
         self.committed.extend(reading.offsets());
         reading
     }
@@ -246,11 +294,18 @@ impl History {
         let key = self.rng.next_u64().to_le_bytes()[0] % self.keys;
         match self.rng.below(20) {
             0 | 7 => self.clean(),
+            8 if self.has_elections => self.elect(),
             1 if self.has_tombstones => self.world.send(id, key, None),
             2..5 => self.world.end(id, Outcome::Commit),
             5..7 => self.world.end(id, Outcome::Abort),
             _ => self.world.send(id, key, Some("value")),
         }
+    }
+
+    fn elect(&mut self) {
+        self.source();
+        let log = self.uncleaned.values().cloned().collect();
+        self.world.source.elect_with(TABLE, log);
     }
 
     fn clean(&mut self) {
@@ -283,7 +338,12 @@ impl History {
         for offset in ours.offsets() {
             assert!(self.committed.contains(&offset), "{offset} has aborted");
         }
-        for (offset, _) in theirs.committed.range(..ours.stable) {
+        let mut kept = theirs.offsets();
+        if self.has_elections {
+            // An earlier leader may have removed the others.
+            kept = Vec::from_iter(theirs.values().into_values().map(|(offset, _)| offset));
+        }
+        for offset in kept.iter().filter(|offset| **offset < ours.stable) {
             assert!(ours.committed.contains_key(offset), "{offset} is lost");
         }
     }
@@ -308,7 +368,7 @@ impl History {
     }
 }
 
-/// Returns whether the copy has stopped. In a rough history calls fail, and some have tombstones.
+/// Returns whether the copy has stopped. In a rough history calls fail, and some have tombstones or elections.
 fn play(seed: u64, producers: u64, is_rough: bool) -> bool {
     let w = World::new();
     let mut history = History {
@@ -317,8 +377,10 @@ fn play(seed: u64, producers: u64, is_rough: bool) -> bool {
         producers,
         keys: if seed % 4 < 2 { 6 } else { 60 },
         has_tombstones: is_rough && seed.is_multiple_of(5),
+        has_elections: is_rough && seed.is_multiple_of(3),
         settles: seed.is_multiple_of(2),
         committed: BTreeSet::new(),
+        uncleaned: BTreeMap::new(),
     };
     let topics = w.start().sync().topics;
     let mut copier = history.new_copier();

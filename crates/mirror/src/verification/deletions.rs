@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use rivven_core_types::transaction::Marker;
 use rivven_core_types::{Offset, PartitionId, RecordCodecs};
 
-use super::latest::{DELETED, Keyed, MAX_KEYS, Share, keyed_records, undecodable};
+use super::latest::{self, DELETED, Keyed, MAX_KEYS, Share, keyed_records, undecodable};
 use super::reader::Reader;
 use crate::partition::batches::Located;
 use crate::partition::checkpoint::Doubt;
@@ -56,21 +56,29 @@ async fn compare(
         let lacks_marker = doubt.until <= source.stable && source.end <= copied;
         return Ok(lacks_marker.then_some(false));
     }
+    let readers = || Reader::of_both(ports, id, source.leader_epoch, start, true);
+    let mut lacks_tombstone = false;
     let mut shares = vec![Share::ALL];
     while let Some(share) = shares.pop() {
-        let readers = Reader::of_both(ports, id, source.leader_epoch, start, true);
         let mut unmatched = Unmatched {
             codecs: ports.codecs,
             share,
             until: doubt.until.get(),
             values: Records::new(),
             open: BTreeMap::new(),
+            lacks_tombstone: false,
         };
-        if !unmatched.read(readers, doubt.until).await? {
+        if !unmatched.read(readers(), doubt.until).await? {
             shares.extend(share.halves()?);
         } else if !unmatched.values.is_empty() {
             return Ok(Some(false));
         }
+        lacks_tombstone |= unmatched.lacks_tombstone;
+    }
+    if lacks_tombstone {
+        // Either the copy's cleaner has dropped it, or the hole came from a replica that had. Only the values tell.
+        let difference = latest::difference(&readers, doubt.until, ports.codecs).await?;
+        return Ok(Some(difference.is_none()));
     }
     Ok(Some(true))
 }
@@ -87,6 +95,8 @@ struct Unmatched<'a> {
     values: Records,
     /// The records of each producer's open transaction.
     open: BTreeMap<i64, Records>,
+    /// Whether the source has a tombstone that the copy lacks.
+    lacks_tombstone: bool,
 }
 
 impl Unmatched<'_> {
@@ -155,17 +165,22 @@ impl Unmatched<'_> {
         if is_same && self.is_settled() && !header.is_transactional() {
             return Ok(());
         }
-        let mut sides_of = BTreeMap::<Keyed, u8>::new();
-        for side in sides.iter().flatten() {
-            for record in keyed_records(&side.batch, self.codecs)? {
-                *sides_of.entry(record).or_default() += 1;
+        let mut sides_of = BTreeMap::<Keyed, [bool; 2]>::new();
+        for (side, located) in sides.iter().enumerate() {
+            let Some(located) = located else {
+                continue;
+            };
+            for record in keyed_records(&located.batch, self.codecs)? {
+                sides_of.entry(record).or_default()[side] = true;
             }
         }
-        for (record, sides) in sides_of {
+        for (record, [is_theirs, is_ours]) in sides_of {
             if !self.share.has(record.key) {
                 continue;
             }
-            let is_unmatched = sides == 1 && record.value != DELETED && record.offset < self.until;
+            let is_lone = is_theirs != is_ours && record.offset < self.until;
+            self.lacks_tombstone |= is_lone && is_theirs && record.value == DELETED;
+            let is_unmatched = is_lone && record.value != DELETED;
             let entry = (record.offset, is_unmatched);
             if header.is_transactional() {
                 let open = self.open.entry(header.producer_id).or_default();
