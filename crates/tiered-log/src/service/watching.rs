@@ -169,15 +169,12 @@ async fn report_unreadable(bucket: Bucket<'_>) -> Result<()> {
             "the history of {name} cannot be read at offset {}: {error}",
             object.id.start
         );
-        Some(ledger::Damage::new(
-            *chain,
-            object.offsets_in(chain)?,
-            &message,
-        ))
+        let damage = ledger::Damage::new(*chain, object.offsets_in(chain)?, &message);
+        // The store's own error may not name it, and the operator has to find it there.
+        let problem = format!("{} (object {})", damage.message, object.name());
+        Some((damage, problem))
     });
-    bucket.note(
-        ProblemKind::Unreadable,
-        found.as_ref().map(|it| &it.message),
-    );
+    let (found, problem) = found.unzip();
+    bucket.note(ProblemKind::Unreadable, problem);
     damage::note(bucket, Vec::from_iter(found)).await
 }

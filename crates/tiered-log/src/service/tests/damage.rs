@@ -158,7 +158,8 @@ async fn a_refused_object_hides_no_other() {
         let store = Store::new();
         let mut cluster = Cluster::start(&store, 1).await;
         let ids = three_backups(&cluster, true).await;
-        store.harm(&store.names("/topics/")[offset], Harm::Refuse);
+        let name = &store.names("/topics/")[offset];
+        store.harm(name, Harm::Refuse);
         cluster.restart().await;
         let problems = cluster.verify(ids[2]).await;
         let expected = format!("orders-0, offsets {offset} to {offset}:");
@@ -166,8 +167,9 @@ async fn a_refused_object_hides_no_other() {
             problems.len() == 1 && problems[0].starts_with(&expected),
             "{problems:?}"
         );
+        let names_it = |found: &BucketProblem| found.message.ends_with(&format!("(object {name})"));
         cluster
-            .until(|it| problem(it, ProblemKind::Unreadable).is_some())
+            .until(|it| problem(it, ProblemKind::Unreadable).is_some_and(names_it))
             .await;
     }
 }
