@@ -250,6 +250,26 @@ fn a_copy_stops_if_a_stand_in_aborts_a_deletion() {
 }
 
 #[test]
+fn a_copy_stops_if_a_new_leader_still_has_the_deletion_that_a_stand_in_has_aborted() {
+    for is_settled in [false, true] {
+        let w = World::new();
+        w.write(TABLE, keyed(1, Some("deleted")));
+        w.send(A, 1, None);
+        w.start().settle();
+        w.end(A, Outcome::Commit);
+        w.write(TABLE, keyed(2, Some("b")));
+        let mut uncleaned = w.source.batches(TABLE).unwrap();
+        if is_settled {
+            uncleaned[1] = settle(&uncleaned[1]);
+        }
+        w.remove(&[0, 1, 2]);
+        copy_once(&w);
+        w.source.elect_with(TABLE, uncleaned);
+        assert!(is_stale(&w.start().settle()));
+    }
+}
+
+#[test]
 fn a_copy_stops_if_the_marker_was_the_last_batch_of_the_source() {
     let w = World::new();
     w.send(A, 1, Some("aborted"));

@@ -3,14 +3,14 @@
 //! Compaction removes a value only if a later record has its key. So a value that only one side has must be
 //! followed by such a record on either side. Only those values are held in memory, so one pass is usually enough.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::transaction::Marker;
 use rivven_core_types::{Offset, PartitionId, RecordCodecs};
 
 use super::latest::{self, DELETED, Keyed, MAX_KEYS, Share, keyed_records, undecodable};
 use super::reader::Reader;
-use crate::partition::batches::Located;
+use crate::partition::batches::{Located, is_stand_in};
 use crate::partition::checkpoint::Doubt;
 use crate::ports::sink::unreadable;
 use crate::ports::{MirrorError, Ports, answer};
@@ -66,6 +66,7 @@ async fn compare(
             until: doubt.until.get(),
             values: Records::new(),
             open: BTreeMap::new(),
+            deleting: BTreeSet::new(),
             lacks_tombstone: false,
         };
         if !unmatched.read(readers(), doubt.until).await? {
@@ -76,7 +77,7 @@ async fn compare(
         lacks_tombstone |= unmatched.lacks_tombstone;
     }
     if lacks_tombstone {
-        // Either the copy's cleaner has dropped it, or the hole came from a replica that had. Only the values tell.
+        // The hole may have come from a replica that had dropped it. But the copy may also lack the deleted value.
         let difference = latest::difference(&readers, doubt.until, ports.codecs).await?;
         return Ok(Some(difference.is_none()));
     }
@@ -95,7 +96,9 @@ struct Unmatched<'a> {
     values: Records,
     /// The records of each producer's open transaction.
     open: BTreeMap<i64, Records>,
-    /// Whether the source has a tombstone that the copy lacks.
+    /// The producers whose open transactions in the copy have a tombstone.
+    deleting: BTreeSet<i64>,
+    /// Whether the source may have a tombstone that the copy lacks, or that a stand-in has aborted.
     lacks_tombstone: bool,
 }
 
@@ -125,7 +128,7 @@ impl Unmatched<'_> {
                 if self.count() > MAX_KEYS {
                     return Ok(false);
                 }
-                if until <= base && self.is_settled() {
+                if until <= base && self.is_settled() && self.deleting.is_empty() {
                     return Ok(true);
                 }
             }
@@ -152,7 +155,10 @@ impl Unmatched<'_> {
         // The copy's marker counts, because it may be a stand-in with another outcome.
         let ours = sides[1].as_ref().unwrap_or(any);
         if let Some(marker) = Marker::from_batch(&ours.batch).map_err(MirrorError::new)? {
-            let ended = self.open.remove(&marker.producer.id.get());
+            let producer = marker.producer.id.get();
+            let has_deleted = self.deleting.remove(&producer);
+            self.lacks_tombstone |= has_deleted && is_stand_in(ours.batch.header());
+            let ended = self.open.remove(&producer);
             for (key, record) in ended
                 .filter(|_| marker.outcome.is_commit())
                 .unwrap_or_default()
@@ -178,9 +184,14 @@ impl Unmatched<'_> {
             if !self.share.has(record.key) {
                 continue;
             }
-            let is_lone = is_theirs != is_ours && record.offset < self.until;
-            self.lacks_tombstone |= is_lone && is_theirs && record.value == DELETED;
-            let is_unmatched = is_lone && record.value != DELETED;
+            let is_in_doubt = record.offset < self.until;
+            if is_in_doubt && record.value == DELETED {
+                self.lacks_tombstone |= !is_ours;
+                if is_ours && ours.batch.header().is_transactional() {
+                    self.deleting.insert(ours.batch.header().producer_id);
+                }
+            }
+            let is_unmatched = is_in_doubt && is_theirs != is_ours && record.value != DELETED;
             let entry = (record.offset, is_unmatched);
             if header.is_transactional() {
                 let open = self.open.entry(header.producer_id).or_default();
