@@ -55,7 +55,7 @@ pub(crate) struct Doubt {
 pub(crate) struct Checkpoint {
     /// The source's latest epochs, in order. Each is stored before its records.
     pub(crate) epochs: Vec<EpochStart>,
-    /// The copy last began at this offset, because the source had nothing below it, or only expired records.
+    /// The copy vouches for no record below this offset, because the source had none there, or only expired ones.
     pub(crate) floor: Offset,
     /// A log that reaches this end lacks no tombstone that the source could drop before this time
     /// plus its `delete.retention.ms`.

@@ -227,6 +227,28 @@ fn a_cut_whose_records_were_compacted_before_the_copy_had_them_is_not_stored() {
 }
 
 #[test]
+fn a_cut_is_not_stored_if_a_stand_in_has_aborted_records_that_the_source_deleted_later() {
+    let (w, mut link) = running();
+    let open = keyed(1, Some("committed")).producer(PRODUCER.id, PRODUCER.epoch, 0);
+    w.write(TABLE, open.transactional());
+    link.settle();
+    w.write(TABLE, keyed(2, Some("replaced")));
+    w.write(TABLE, keyed(2, Some("b")));
+    w.commit_transaction(TABLE);
+    let is_kept = |batch: &RecordBatch| batch.header().base() != Some(at(3));
+    w.source.compact(TABLE, is_kept).unwrap();
+    link.copy(|_| false);
+
+    // The copy reaches no cut from after the deletion.
+    w.source.delete_records(TABLE, at(3)).unwrap();
+    w.write(INPUT, records(1, "late"));
+    link.copy(|id| id == TABLE);
+    link.copy(|id| id == TABLE);
+    assert_eq!(w.log(TABLE).end, at(6));
+    assert_eq!(run(link.link.fail_over_at_cut()).unwrap()[&TABLE], at(3));
+}
+
+#[test]
 fn a_group_that_the_source_hides_keeps_its_offset_at_a_later_cut() {
     let (w, mut link) = running();
     w.source.delete_group("job");
