@@ -4,7 +4,7 @@ use rivven_core_types::{Bytes, Offset, PartitionId, UnixMillis};
 
 use crate::partition::agreement::Agreement;
 use crate::partition::batches;
-use crate::partition::checkpoint::{Checkpoint, Halt, Sighting};
+use crate::partition::checkpoint::{Checkpoint, Doubt, Halt, Sighting};
 use crate::ports::source::{EpochQuery, Fetch};
 use crate::ports::{MirrorError, Ports, answer};
 use crate::survey::Standing;
@@ -92,6 +92,11 @@ pub(crate) async fn settle(
         let (theirs, ours) = (first(theirs.batches)?, first(ours.batches)?);
         if ours.is_same(&theirs) && ours.end == shared && ours.batch.record_count() > 0 {
             checkpoint.note_epoch(theirs.epoch, theirs.base..theirs.end);
+            // The former mirror may have missed a deletion before it was promoted.
+            checkpoint.doubt = is_compacted.then_some(Doubt {
+                until: shared,
+                was_late: false,
+            });
         } else if !is_compacted
             || ours.batch.header().is_dense() && theirs.contradicts(ours.batch.header())
         {

@@ -232,7 +232,7 @@ impl PartitionCopy {
         let hole = self.last_hole(&batches);
         // No failover could abort such a batch, although its transaction may be open at an earlier cut.
         let has_settled = batches.iter().any(|it| it.batch.header().is_settled());
-        if hole.is_some() && !is_empty || stored.doubt.is_some() {
+        if hole.is_some() || stored.doubt.is_some() {
             // Neither a stand-in nor the comparison of keys can consider what the source has deleted. The copy may
             // still hold that for a cut, so no later cut must count on it.
             let deleted = fetched.start.min(self.end);

@@ -81,3 +81,23 @@ fn a_reversed_link_sets_aside_only_what_its_source_lacks() {
         assert_eq!(w.sink.set_aside(INPUT).unwrap().len(), set_aside);
     }
 }
+
+#[test]
+fn a_reopened_link_finds_the_deletion_that_it_had_missed() {
+    let w = World::new();
+    w.write(TABLE, keyed(1, Some("deleted")));
+    w.start().settle();
+    w.write(TABLE, keyed(1, None));
+    w.write(TABLE, keyed(2, Some("b")));
+    w.source.compact(TABLE, |_| false).unwrap();
+    assert!(matches!(w.start().settle()[..], [Notice::Stale { .. }]));
+
+    let first = reversed_checkpoint(at(3), w.clock.wall()).unwrap();
+    let checkpoint = reopened_checkpoint(&first, &w.log(TABLE).checkpoint).unwrap();
+    run(w.sink.save([(TABLE, checkpoint)].into()));
+    let mut link = w.start();
+    assert!(matches!(link.settle()[..], [Notice::Stale { .. }]));
+    run(link.link.resync("table", 0)).unwrap();
+    assert_eq!(link.settle(), []);
+    w.assert_equal(TABLE);
+}

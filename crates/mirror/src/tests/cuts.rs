@@ -228,6 +228,12 @@ fn a_cut_whose_records_were_compacted_before_the_copy_had_them_is_not_stored() {
 
 #[test]
 fn a_cut_is_not_stored_if_a_stand_in_has_aborted_records_that_the_source_deleted_later() {
+    for learns_start_first in [false, true] {
+        abort_deleted_records(learns_start_first);
+    }
+}
+
+fn abort_deleted_records(learns_start_first: bool) {
     let (w, mut link) = running();
     let open = keyed(1, Some("committed")).producer(PRODUCER.id, PRODUCER.epoch, 0);
     w.write(TABLE, open.transactional());
@@ -242,7 +248,15 @@ fn a_cut_is_not_stored_if_a_stand_in_has_aborted_records_that_the_source_deleted
     // The copy reaches no cut from after the deletion.
     w.source.delete_records(TABLE, at(3)).unwrap();
     w.write(INPUT, records(1, "late"));
-    link.copy(|id| id == TABLE);
+    if learns_start_first {
+        w.write(OUTPUT, records(1, "takes the whole fetch"));
+        let config = CopierConfig {
+            max_bytes: 1,
+            ..CopierConfig::default()
+        };
+        link.copier = Copier::new(config, w.ports());
+    }
+    link.copy(|id| id != INPUT);
     link.copy(|id| id == TABLE);
     assert_eq!(w.log(TABLE).end, at(6));
     assert_eq!(run(link.link.fail_over_at_cut()).unwrap()[&TABLE], at(3));

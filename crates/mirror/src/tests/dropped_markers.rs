@@ -250,11 +250,11 @@ fn a_copy_stops_if_a_stand_in_aborts_a_deletion() {
 }
 
 #[test]
-fn a_copy_stops_if_a_new_leader_still_has_the_deletion_that_a_stand_in_has_aborted() {
-    for is_settled in [false, true] {
+fn a_copy_stops_if_a_new_leader_still_has_the_latest_record_that_a_stand_in_has_aborted() {
+    for (is_settled, value) in [(false, None), (true, None), (false, Some("new"))] {
         let w = World::new();
-        w.write(TABLE, keyed(1, Some("deleted")));
-        w.send(A, 1, None);
+        w.write(TABLE, keyed(1, Some("old")));
+        w.send(A, 1, value);
         w.start().settle();
         w.end(A, Outcome::Commit);
         w.write(TABLE, keyed(2, Some("b")));

@@ -57,7 +57,7 @@ async fn compare(
         return Ok(lacks_marker.then_some(false));
     }
     let readers = || Reader::of_both(ports, id, source.leader_epoch, start, true);
-    let mut lacks_tombstone = false;
+    let mut needs_all_values = false;
     let mut shares = vec![Share::ALL];
     while let Some(share) = shares.pop() {
         let mut unmatched = Unmatched {
@@ -66,18 +66,18 @@ async fn compare(
             until: doubt.until.get(),
             values: Records::new(),
             open: BTreeMap::new(),
-            deleting: BTreeSet::new(),
-            lacks_tombstone: false,
+            shared_open: BTreeSet::new(),
+            needs_all_values: false,
         };
         if !unmatched.read(readers(), doubt.until).await? {
             shares.extend(share.halves()?);
         } else if !unmatched.values.is_empty() {
             return Ok(Some(false));
         }
-        lacks_tombstone |= unmatched.lacks_tombstone;
+        needs_all_values |= unmatched.needs_all_values;
     }
-    if lacks_tombstone {
-        // The hole may have come from a replica that had dropped it. But the copy may also lack the deleted value.
+    if needs_all_values {
+        // The hole may have come from another replica of the source. Only the latest values tell if that has done harm.
         let difference = latest::difference(&readers, doubt.until, ports.codecs).await?;
         return Ok(Some(difference.is_none()));
     }
@@ -96,10 +96,10 @@ struct Unmatched<'a> {
     values: Records,
     /// The records of each producer's open transaction.
     open: BTreeMap<i64, Records>,
-    /// The producers whose open transactions in the copy have a tombstone.
-    deleting: BTreeSet<i64>,
-    /// Whether the source may have a tombstone that the copy lacks, or that a stand-in has aborted.
-    lacks_tombstone: bool,
+    /// The producers whose open transactions in the copy have a batch that the source has too.
+    shared_open: BTreeSet<i64>,
+    /// Whether the source has a tombstone that the copy lacks, or a record that a stand-in has aborted.
+    needs_all_values: bool,
 }
 
 impl Unmatched<'_> {
@@ -128,7 +128,7 @@ impl Unmatched<'_> {
                 if self.count() > MAX_KEYS {
                     return Ok(false);
                 }
-                if until <= base && self.is_settled() && self.deleting.is_empty() {
+                if until <= base && self.is_settled() && self.shared_open.is_empty() {
                     return Ok(true);
                 }
             }
@@ -156,8 +156,10 @@ impl Unmatched<'_> {
         let ours = sides[1].as_ref().unwrap_or(any);
         if let Some(marker) = Marker::from_batch(&ours.batch).map_err(MirrorError::new)? {
             let producer = marker.producer.id.get();
-            let has_deleted = self.deleting.remove(&producer);
-            self.lacks_tombstone |= has_deleted && is_stand_in(ours.batch.header());
+            let is_shared = self.shared_open.remove(&producer);
+            if is_shared && is_stand_in(ours.batch.header()) && !marker.outcome.is_commit() {
+                self.needs_all_values = true;
+            }
             let ended = self.open.remove(&producer);
             for (key, record) in ended
                 .filter(|_| marker.outcome.is_commit())
@@ -166,6 +168,12 @@ impl Unmatched<'_> {
                 self.commit(key, record);
             }
             return Ok(());
+        }
+        if let [Some(_), Some(ours)] = &sides
+            && ours.batch.header().is_transactional()
+            && ours.base.get() < self.until
+        {
+            self.shared_open.insert(ours.batch.header().producer_id);
         }
         let is_same = matches!(&sides, [Some(a), Some(b)] if a.is_same(b));
         if is_same && self.is_settled() && !header.is_transactional() {
@@ -184,14 +192,9 @@ impl Unmatched<'_> {
             if !self.share.has(record.key) {
                 continue;
             }
-            let is_in_doubt = record.offset < self.until;
-            if is_in_doubt && record.value == DELETED {
-                self.lacks_tombstone |= !is_ours;
-                if is_ours && ours.batch.header().is_transactional() {
-                    self.deleting.insert(ours.batch.header().producer_id);
-                }
-            }
-            let is_unmatched = is_in_doubt && is_theirs != is_ours && record.value != DELETED;
+            let is_lone = is_theirs != is_ours && record.offset < self.until;
+            self.needs_all_values |= is_lone && is_theirs && record.value == DELETED;
+            let is_unmatched = is_lone && record.value != DELETED;
             let entry = (record.offset, is_unmatched);
             if header.is_transactional() {
                 let open = self.open.entry(header.producer_id).or_default();
