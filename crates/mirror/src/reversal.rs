@@ -38,7 +38,9 @@ pub fn recopied_checkpoint(cut_over: Offset, at: UnixMillis) -> Result<Bytes, Mi
 /// checkpoint at that promotion. The link can then find a loss at the source without comparing records.
 pub fn reopened_checkpoint(first: &[u8], promoted: &[u8]) -> Result<Bytes, MirrorError> {
     let mut checkpoint = Checkpoint::decode(first)?;
-    checkpoint.epochs = Checkpoint::decode(promoted).unwrap_or_default().epochs;
+    let promoted = Checkpoint::decode(promoted).unwrap_or_default();
+    checkpoint.epochs = promoted.epochs;
+    checkpoint.doubt = promoted.doubt;
     checkpoint.encode()
 }
 
@@ -92,11 +94,15 @@ pub(crate) async fn settle(
         let (theirs, ours) = (first(theirs.batches)?, first(ours.batches)?);
         if ours.is_same(&theirs) && ours.end == shared && ours.batch.record_count() > 0 {
             checkpoint.note_epoch(theirs.epoch, theirs.base..theirs.end);
-            // The former mirror may have missed a deletion before it was promoted.
-            checkpoint.doubt = is_compacted.then_some(Doubt {
-                until: shared,
-                was_late: false,
-            });
+            // The former mirror may have missed a deletion before it was promoted. The topic may have been
+            // compacted only then.
+            let earlier = standing.checkpoint.doubt;
+            if is_compacted || earlier.is_some() {
+                checkpoint.doubt = Some(Doubt {
+                    until: shared,
+                    was_late: earlier.is_some_and(|doubt| doubt.was_late),
+                });
+            }
         } else if !is_compacted
             || ours.batch.header().is_dense() && theirs.contradicts(ours.batch.header())
         {

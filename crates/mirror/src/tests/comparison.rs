@@ -84,20 +84,52 @@ fn a_reversed_link_sets_aside_only_what_its_source_lacks() {
 
 #[test]
 fn a_reopened_link_finds_the_deletion_that_it_had_missed() {
-    let w = World::new();
-    w.write(TABLE, keyed(1, Some("deleted")));
-    w.start().settle();
-    w.write(TABLE, keyed(1, None));
-    w.write(TABLE, keyed(2, Some("b")));
-    w.source.compact(TABLE, |_| false).unwrap();
-    assert!(matches!(w.start().settle()[..], [Notice::Stale { .. }]));
+    // The source compacts the second topic only for a while.
+    for (id, topic) in [(TABLE, "table"), (INPUT, "input")] {
+        let w = World::new();
+        w.write(id, keyed(1, Some("deleted")));
+        w.start().settle();
+        w.write(id, keyed(1, None));
+        w.write(id, keyed(2, Some("b")));
+        w.source.compact(id, |_| false).unwrap();
+        assert!(matches!(w.start().settle()[..], [Notice::Stale { .. }]));
 
-    let first = reversed_checkpoint(at(3), w.clock.wall()).unwrap();
-    let checkpoint = reopened_checkpoint(&first, &w.log(TABLE).checkpoint).unwrap();
-    run(w.sink.save([(TABLE, checkpoint)].into()));
-    let mut link = w.start();
-    assert!(matches!(link.settle()[..], [Notice::Stale { .. }]));
-    run(link.link.resync("table", 0)).unwrap();
-    assert_eq!(link.settle(), []);
-    w.assert_equal(TABLE);
+        let first = reversed_checkpoint(at(3), w.clock.wall()).unwrap();
+        let checkpoint = reopened_checkpoint(&first, &w.log(id).checkpoint).unwrap();
+        run(w.sink.save([(id, checkpoint)].into()));
+        let mut link = w.start();
+        assert!(matches!(link.settle()[..], [Notice::Stale { .. }]));
+        run(link.link.resync(topic, 0)).unwrap();
+        assert_eq!(link.settle(), []);
+        w.assert_equal(id);
+    }
+}
+
+#[test]
+fn a_reversed_link_finds_the_deletion_that_its_source_had_missed() {
+    for is_transactional in [false, true] {
+        let w = World::new();
+        w.write(TABLE, keyed(1, Some("deleted")));
+        if is_transactional {
+            let tombstone = keyed(1, None).producer(PRODUCER.id, PRODUCER.epoch, 0);
+            w.write(TABLE, tombstone.transactional());
+            w.commit_transaction(TABLE);
+        } else {
+            w.write(TABLE, keyed(1, None));
+        }
+        let end = w.write(TABLE, keyed(2, Some("b")));
+        w.start().settle();
+        if is_transactional {
+            let abort = Marker::new(PRODUCER, TransactionNumber::new(0), Outcome::Abort);
+            let stand_in = abort.to_batch(UnixMillis(-1)).unwrap();
+            w.source.rewrite(TABLE, at(2), &stand_in);
+        } else {
+            let is_kept = |batch: &RecordBatch| batch.header().base() != Some(at(1));
+            w.source.compact(TABLE, is_kept).unwrap();
+        }
+
+        let checkpoint = reversed_checkpoint(end, w.clock.wall()).unwrap();
+        run(w.sink.save([(TABLE, checkpoint)].into()));
+        assert!(matches!(w.start().settle()[..], [Notice::Stale { .. }]));
+    }
 }

@@ -77,7 +77,8 @@ async fn compare(
         needs_all_values |= unmatched.needs_all_values;
     }
     if needs_all_values {
-        // The hole may have come from another replica of the source. Only the latest values tell if that has done harm.
+        // A hole may have come from another replica, or lie on the other side of a reversed link. Only the latest
+        // values tell whether it has done harm.
         let difference = latest::difference(&readers, doubt.until, ports.codecs).await?;
         return Ok(Some(difference.is_none()));
     }
@@ -96,9 +97,9 @@ struct Unmatched<'a> {
     values: Records,
     /// The records of each producer's open transaction.
     open: BTreeMap<i64, Records>,
-    /// The producers whose open transactions in the copy have a batch that the source has too.
+    /// The producers whose open transactions have a batch that both sides have.
     shared_open: BTreeSet<i64>,
-    /// Whether the source has a tombstone that the copy lacks, or a record that a stand-in has aborted.
+    /// Whether one side has a tombstone that the other lacks, or a record that a stand-in has aborted there.
     needs_all_values: bool,
 }
 
@@ -152,15 +153,11 @@ impl Unmatched<'_> {
             return Ok(());
         };
         let header = *any.batch.header();
+        self.note_stand_ins(&sides)?;
         // The copy's marker counts, because it may be a stand-in with another outcome.
         let ours = sides[1].as_ref().unwrap_or(any);
         if let Some(marker) = Marker::from_batch(&ours.batch).map_err(MirrorError::new)? {
-            let producer = marker.producer.id.get();
-            let is_shared = self.shared_open.remove(&producer);
-            if is_shared && is_stand_in(ours.batch.header()) && !marker.outcome.is_commit() {
-                self.needs_all_values = true;
-            }
-            let ended = self.open.remove(&producer);
+            let ended = self.open.remove(&marker.producer.id.get());
             for (key, record) in ended
                 .filter(|_| marker.outcome.is_commit())
                 .unwrap_or_default()
@@ -169,31 +166,22 @@ impl Unmatched<'_> {
             }
             return Ok(());
         }
-        if let [Some(_), Some(ours)] = &sides
-            && ours.batch.header().is_transactional()
-            && ours.base.get() < self.until
-        {
-            self.shared_open.insert(ours.batch.header().producer_id);
-        }
         let is_same = matches!(&sides, [Some(a), Some(b)] if a.is_same(b));
         if is_same && self.is_settled() && !header.is_transactional() {
             return Ok(());
         }
-        let mut sides_of = BTreeMap::<Keyed, [bool; 2]>::new();
-        for (side, located) in sides.iter().enumerate() {
-            let Some(located) = located else {
-                continue;
-            };
-            for record in keyed_records(&located.batch, self.codecs)? {
-                sides_of.entry(record).or_default()[side] = true;
+        let mut sides_of = BTreeMap::<Keyed, u8>::new();
+        for side in sides.iter().flatten() {
+            for record in keyed_records(&side.batch, self.codecs)? {
+                *sides_of.entry(record).or_default() += 1;
             }
         }
-        for (record, [is_theirs, is_ours]) in sides_of {
+        for (record, sides) in sides_of {
             if !self.share.has(record.key) {
                 continue;
             }
-            let is_lone = is_theirs != is_ours && record.offset < self.until;
-            self.needs_all_values |= is_lone && is_theirs && record.value == DELETED;
+            let is_lone = sides == 1 && record.offset < self.until;
+            self.needs_all_values |= is_lone && record.value == DELETED;
             let is_unmatched = is_lone && record.value != DELETED;
             let entry = (record.offset, is_unmatched);
             if header.is_transactional() {
@@ -202,6 +190,29 @@ impl Unmatched<'_> {
             } else {
                 self.commit(record.key, entry);
             }
+        }
+        Ok(())
+    }
+
+    /// Looks for a stand-in that aborts a batch which both sides have.
+    fn note_stand_ins(&mut self, sides: &[Option<Located>; 2]) -> Result<(), MirrorError> {
+        let is_shared = sides.iter().all(Option::is_some);
+        let mut ended = Vec::new();
+        for side in sides.iter().flatten() {
+            let header = side.batch.header();
+            if let Some(marker) = Marker::from_batch(&side.batch).map_err(MirrorError::new)? {
+                let aborts = is_stand_in(header) && !marker.outcome.is_commit();
+                self.needs_all_values |= aborts && self.shared_open.contains(&header.producer_id);
+                ended.push(header.producer_id);
+            } else if is_shared && header.is_transactional() && side.base.get() < self.until {
+                self.shared_open.insert(header.producer_id);
+            }
+        }
+        // A transaction whose marker only one side has may get a stand-in on the other side later.
+        if let [theirs, ours] = ended[..]
+            && theirs == ours
+        {
+            self.shared_open.remove(&ours);
         }
         Ok(())
     }
