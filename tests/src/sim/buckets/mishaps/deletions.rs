@@ -26,6 +26,14 @@ impl Stage<'_> {
         self.set_delay(400);
         let after = self.request_backup().await;
         let mut status = self.status().await;
+        // A scheduled backup may still be running. Its progress says nothing about the cut of the requested one.
+        while status.newest_backup.max(status.failed_backup) < Some(after) {
+            let running = status.running_backup;
+            self.ctx
+                .log(format!("the backup {after} has not ended: {running:?}"));
+            sleep(POLL / 5).await;
+            status = self.status().await;
+        }
         while status.running_backup.is_none_or(|run| run.partitions == 0)
             && status.newest_backup <= Some(after)
         {
