@@ -621,7 +621,11 @@ impl Generations {
         if sent.is_stale {
             let member = RaftNodeId::derive(&peer.name, &peer.incarnation);
             for raft in self.rafts.iter() {
-                groups.push(report_group(raft, member, self.lease, &self.state).await);
+                match report_group(raft, member, self.lease, &self.state).await {
+                    Some(group) => groups.push(group),
+                    // A report's position names its group, so the later ones must wait too.
+                    None => break,
+                }
             }
         }
         Report {

@@ -69,7 +69,7 @@ pub(crate) struct Report {
     /// The highest generation that the responder has seen of the sender.
     pub(super) seen: Option<Generation>,
     /// One entry per Raft group, in the order of their ids. Empty unless the request set
-    /// `is_stale`.
+    /// `is_stale`. It ends before the first group that does not run.
     pub(super) groups: Vec<GroupReport>,
     /// The responder's last recovery from a lost quorum. Set together with `groups`, and sent in
     /// the body of the response.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rivven_core_types::{Gather as _, LogIndex, NodeName, RaftNodeId, Term};
-use rivven_raft_store::RaftHandle;
+use rivven_raft_store::{RaftHandle, RaftState};
 
 use super::gate::{Access, SharedGate};
 use super::messages::{GroupReport, Leadership, Report};
@@ -130,12 +130,15 @@ impl Quarantines {
 /// Describes one Raft group to `member`, a peer whose data directory is an older copy. If this node
 /// leads, it also allows that peer's log to be shorter than the peer had acknowledged. This node
 /// reports itself as leader only if a quorum has acknowledged it within `lease`.
+///
+/// Returns `None` while the group does not run here. Its log would pass for an empty one, and the
+/// peer could then win an election without the entries that only this node has.
 pub(super) async fn report_group(
     raft: &RaftHandle,
     member: RaftNodeId,
     lease: Duration,
     state: &StateWatch,
-) -> GroupReport {
+) -> Option<GroupReport> {
     // Fails unless the peer is a member.
     let may_revert = raft.is_leader() && raft.allow_log_reversion(member).await.is_ok();
     let membership = raft.membership().ok();
@@ -144,14 +147,22 @@ pub(super) async fn report_group(
         is_member: membership.members().any(|m| m.raft_id == member),
         matched: membership.matched.get(&member).copied(),
     });
+    let last_log = raft.last_log_id();
     let (status, state) = (raft.status(), state.current());
+    let may_be_empty = matches!(
+        status.state,
+        RaftState::AwaitingMembers | RaftState::Learner | RaftState::Removed
+    );
+    if last_log.is_none() && !may_be_empty {
+        return None;
+    }
     let leader = status.leader.and_then(|name| state.broker_by_name(&name));
-    GroupReport {
+    Some(GroupReport {
         term: status.term,
-        last_log: raft.last_log_id(),
+        last_log,
         leader: leader.map(|b| (b.info.name.clone(), b.info.cluster_addr.clone())),
         leadership: leadership.filter(|leadership| may_revert || !leadership.is_member),
-    }
+    })
 }
 
 #[cfg(test)]
