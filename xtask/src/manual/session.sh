@@ -99,9 +99,12 @@ scene_cluster() {
 
 # Takes further arguments of `setup`.
 scene_secure() {
-  local file
+  local file admin
   rivven-node setup --out cluster "$@"
   for file in cluster/*/node.yaml; do start_node --config "$file"; done
   export RIVVEN_CLIENT_CONFIG=$PWD/cluster/client/client.yaml
-  eventually rivven-node status
+  # A block may ask any node, and one may see the cluster complete before another does.
+  for admin in $(sed -n '/^admin:/s/admin:\|[]",[]/ /gp' "$RIVVEN_CLIENT_CONFIG"); do
+    eventually rivven-node status --admin "$admin"
+  done
 }
