@@ -168,6 +168,7 @@ pub(super) async fn report_group(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::lone_node::LoneNode;
 
     fn name(name: &str) -> NodeName {
         NodeName::new(name).unwrap()
@@ -249,5 +250,22 @@ mod tests {
         });
         let access = decide(&mut Quarantine::default(), (1, 5), &[report]);
         assert_eq!(access, Access::Open);
+    }
+
+    /// The end of the log that `node` reports, if it reports the group at all.
+    async fn reported_log(node: &LoneNode) -> Option<Option<(Term, LogIndex)>> {
+        let (member, lease) = (RaftNodeId::new(7), Duration::from_secs(1));
+        let report = report_group(&node.raft.handle(), member, lease, &node.state).await;
+        report.map(|report| report.last_log)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_running_group_reports_an_empty_log() {
+        assert_eq!(reported_log(&LoneNode::outsider().await).await, Some(None));
+
+        let mut voter = LoneNode::controller().await;
+        assert!(matches!(reported_log(&voter).await, Some(Some(_))));
+        voter.raft.shutdown().await;
+        assert_eq!(reported_log(&voter).await, None);
     }
 }
