@@ -321,11 +321,11 @@ pub(super) fn loss(link: &LinkStatus, is_whole: bool) -> String {
         let has_cut = link.cut.is_some_and(|cut| cut.age_seconds.is_some());
         lines.extend(has_cut.then(|| format!("--whole-transactions avoids that: {}.", cut(link))));
     }
-    if link
-        .problems
-        .iter()
-        .any(|problem| problem.code == "left_behind")
-    {
+    let has_problem = |code: &str| link.problems.iter().any(|problem| problem.code == code);
+    if has_problem("stale") {
+        lines.push("No resync is possible after the failover. Repeat the missed deletions here before you reverse the link, or those keys return in the old cluster too.".to_owned());
+    }
+    if has_problem("left_behind") {
         lines.push("The source has written to promoted topics. An application that has gone back there does not repeat that output, unless you reset its group.".to_owned());
     }
     let open = &link.open_transactions;

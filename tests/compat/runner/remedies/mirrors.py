@@ -1,14 +1,22 @@
 """Links that lag, stall, diverge or miss records."""
 
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from subprocess import CompletedProcess
 
 from ..buckets.nodes import large
+from ..frameworks.client import Record, latest
 from ..mirroring.link import command, expect
 from ..suites import Stage
 from .advice import ANY_EXIT, Advice, Operator, operating, remedy
 from .nodes import Nodes
+
+PROMPT_CLEANING = {
+    "segment.ms": "1000",
+    "min.cleanable.dirty.ratio": "0.00001",
+    "delete.retention.ms": "500",
+}
 
 
 @contextmanager
@@ -146,3 +154,38 @@ def keep_what_the_source_has_lost(stage: Stage) -> None:
     with _linked(stage, 3) as (source, target):
         _diverge(source, target).follow("mirror failover LINK", "--yes", LINK="old")
     target.expect_numbers("orders", range(20))
+
+
+@remedy("mirror_needs_resync")
+def repeat_a_missed_deletion_and_fail_back(stage: Stage) -> None:
+    deletion = [Record("table", b"deleted", None)]
+    with _linked(stage) as (source, target):
+        source.create("table", 1, {"cleanup.policy": "compact"} | PROMPT_CLEANING)
+        source.write(Record("table", key, b"value") for key in (b"deleted", b"kept"))
+        target.until("the values are copied", lambda: _live_keys(target) >= {b"deleted", b"kept"})
+        target.ours.stop(1)
+        source.write(deletion)
+
+        def has_dropped_the_tombstone() -> bool:
+            source.write([Record("table", b"clock", b"%f" % time.time())])
+            return b"deleted" not in latest(source.read("table"))
+
+        source.until("the tombstone is dropped", has_dropped_the_tombstone)
+        source.run("topic alter table --set delete.retention.ms=1d --yes")
+        target.revive(1)
+        target.finds("mirror_needs_resync")
+        warning = _run(target, "mirror failover old --yes").stderr
+        expect(warning, "Repeat the missed deletions here before you reverse" in warning, True)
+        expect("the key before that", b"deleted" in _live_keys(target), True)
+        target.write(deletion)
+
+        source.run(f"mirror reverse back --from {target.ours.bootstrap} --yes")
+        source.run("mirror promote back")
+        for side in (source, target):
+            expect("the keys", _live_keys(side), {b"clock", b"kept"})
+        target.run("mirror remove old --yes")
+
+
+def _live_keys(operator: Operator) -> set[bytes | None]:
+    records = latest(operator.read("table"))
+    return {key for key, record in records.items() if record.value is not None}
