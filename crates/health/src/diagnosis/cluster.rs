@@ -41,15 +41,7 @@ pub(super) fn standing(facts: &Facts<'_>) -> Option<Finding> {
     let (cause, (message, action)) = match &facts.standing {
         Standing::Current => return None,
         Standing::NoQuorum => (Cause::QuorumLost, no_quorum(facts)),
-        Standing::Restoring(awaited) => {
-            let awaited: Vec<_> = awaited.iter().map(NodeName::as_str).collect();
-            let awaited = list(&awaited);
-            let message = format!("{own} was restored from a backup, and waits for {awaited}.");
-            let action = format!(
-                "Start {awaited}. If a node has no backup, see `rivven-node backup proceed --help`."
-            );
-            (Cause::QuorumLost, (message, action))
-        }
+        Standing::Restoring(awaited) => (Cause::QuorumLost, restoring(facts, awaited)),
         Standing::Joining(reasons) => {
             let absent = names(facts, |node| !node.contact.responds());
             let why = match (absent.is_empty(), reasons.is_empty()) {
@@ -67,6 +59,33 @@ pub(super) fn standing(facts: &Facts<'_>) -> Option<Finding> {
         }
     };
     Some(finding(cause, Severity::Critical, &[own], message, action))
+}
+
+fn restoring(facts: &Facts<'_>, awaited: &[NodeName]) -> (String, String) {
+    let own = facts.own;
+    let awaited = Vec::from_iter(awaited.iter().map(NodeName::as_str));
+    let responds = |name: &str| {
+        let mut nodes = facts.nodes.iter();
+        nodes.any(|node| node.name == name && node.contact.responds())
+    };
+    let (running, absent): (Vec<&str>, Vec<&str>) = awaited.iter().partition(|it| responds(it));
+    let message = format!(
+        "{own} was restored from a backup, and waits for {}.",
+        list(&awaited)
+    );
+    let action = if absent.is_empty() {
+        format!(
+            "Check the disk and the log of {}. A node that runs may have the only current data, \
+             so give it up only if its data is gone. Then see `rivven-node backup proceed --help`.",
+            list(&running)
+        )
+    } else {
+        format!(
+            "Start {}. If a node has no backup, see `rivven-node backup proceed --help`.",
+            list(&absent)
+        )
+    };
+    (message, action)
 }
 
 fn no_quorum(facts: &Facts<'_>) -> (String, String) {

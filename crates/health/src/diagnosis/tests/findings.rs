@@ -47,6 +47,18 @@ fn a_stale_view_is_never_healthy_and_does_not_judge_partitions() {
 }
 
 #[test]
+fn a_restored_node_does_not_advise_starting_a_node_that_runs() {
+    let mut scene = Scene::healthy();
+    let awaited = ["node-2", "node-3"].map(|name| NodeName::new(name).unwrap());
+    scene.standing = Standing::Restoring(awaited.to_vec());
+    let action = scene.findings().remove(0).action;
+    assert!(action.starts_with("Check the disk"), "{action}");
+    scene.node(3).contact = Contact::Closed;
+    let action = scene.findings().remove(0).action;
+    assert!(action.starts_with("Start node-3."), "{action}");
+}
+
+#[test]
 fn the_wrong_secret_is_blamed_on_the_minority() {
     let mut scene = Scene::healthy();
     scene.node(3).contact = Contact::WrongSecret;
