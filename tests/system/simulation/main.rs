@@ -4,6 +4,7 @@
 
 mod addresses;
 mod backups;
+mod changed_voters;
 mod clones;
 mod disks;
 mod failed_syncs;

@@ -8,9 +8,9 @@ use rivven_core_types::{LeaderEpoch, NodeName};
 use super::backups::Fixture;
 use super::*;
 
-const DATA: &str = "/data";
+pub(super) const DATA: &str = "/data";
 
-fn marked(backup: MemVfs) -> MemVfs {
+pub(super) fn marked(backup: MemVfs) -> MemVfs {
     mark_restored(&backup, DATA.as_ref()).unwrap();
     backup
 }
@@ -20,11 +20,11 @@ fn incidents(cluster: &SimCluster) -> Vec<Incident> {
     records.map(|record| record.incident).collect()
 }
 
-fn any(cluster: &SimCluster) -> &ClusterCoordinator {
+pub(super) fn any(cluster: &SimCluster) -> &ClusterCoordinator {
     cluster.running().next().unwrap()
 }
 
-async fn create(cluster: &SimCluster, name: &str) {
+pub(super) async fn create(cluster: &SimCluster, name: &str) {
     let topic = NewTopic {
         replication_factor: Some(1),
         min_isr: Some(1),

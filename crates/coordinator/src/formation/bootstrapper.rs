@@ -77,6 +77,13 @@ struct Progress {
     members: Vec<MemberInfo>,
 }
 
+/// The outcome of one probe of each seed.
+pub(crate) struct Seeds {
+    /// The other members of this node's cluster among them.
+    pub(crate) members: Vec<MemberInfo>,
+    pub(crate) silent: Vec<Address>,
+}
+
 impl Bootstrapper {
     pub(crate) fn new(context: &NodeContext, identity: Identity) -> Self {
         Self {
@@ -336,6 +343,20 @@ impl Bootstrapper {
                 self.learn_addresses(&self.probe_all(self.seeds()).await);
             }
         }
+    }
+
+    pub(crate) async fn ask_seeds(&self) -> Seeds {
+        let mut silent = self.seeds();
+        let replies = self.probe_all(silent.clone()).await;
+        silent.retain(|address| !replies.contains_key(address));
+        let of_cluster = self.cluster_id().map(Formation::Member);
+        let members = replies
+            .into_values()
+            .filter(|reply| Some(reply.formation) == of_cluster)
+            .map(|reply| reply.node)
+            .filter(|node| node.name != self.own.name)
+            .collect();
+        Seeds { members, silent }
     }
 
     /// Updates the transport's address book with the addresses in the members' probe replies. If

@@ -79,7 +79,7 @@ pub(super) async fn watch_generations(inner: Arc<Inner>) {
     let members = || inner.bootstrapper.members_found();
     inner.generations.learn_voters(members).await;
     let exchange = async {
-        let error = inner.generations.run(members).await;
+        let error = inner.generations.run(&inner.bootstrapper).await;
         inner.lifecycle.fail(error);
     };
     join(inner.generations.check_voters(), exchange).await;

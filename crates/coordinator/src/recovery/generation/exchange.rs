@@ -25,7 +25,7 @@ use crate::context::NodeContext;
 use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
-use crate::messages::MemberInfo;
+use crate::formation::bootstrapper::Bootstrapper;
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::quorum_record::RecoveryFile;
@@ -257,6 +257,7 @@ impl Generations {
             address: self.address.clone(),
             is_stale: self.is_quarantined(),
             asks_to_advance: false,
+            asks_for_voters: true,
         };
         let report = match self.announce(peer, &sent).await {
             Ok(report) => report,
@@ -319,20 +320,22 @@ impl Generations {
     }
 
     /// Announces and advances this node's generation, and takes the node through any quarantine.
-    /// Runs until the node must stop, and returns the reason. `members` is as for [`Self::learn_voters`].
-    pub(crate) async fn run(&self, members: impl Fn() -> Vec<MemberInfo>) -> CoordinatorError {
+    /// Runs until the node must stop, and returns the reason.
+    pub(crate) async fn run(&self, bootstrapper: &Bootstrapper) -> CoordinatorError {
         let mut quarantines = Quarantines::default();
-        let mut leaders = BTreeSet::new();
+        // The leaders and voters that the peers have named.
+        let mut named = BTreeSet::new();
         let mut round = 0u32;
         loop {
             let survivors = self.other_survivors();
-            let peers = &(&self.witnesses() | &leaders) | &(&self.restore.peers() | &survivors);
+            let peers = &(&self.witnesses() | &named) | &(&self.restore.peers() | &survivors);
             let reports = self.compare_with_all(&peers).await;
             if reports.len() < peers.len() {
-                self.learn_voters_again(members()).await;
-                self.restore
-                    .locate_silent(reports.keys().collect(), round)
-                    .await;
+                self.learn_voters_again(bootstrapper.members_found()).await;
+                if self.is_quarantined() {
+                    let responding = reports.keys().collect();
+                    self.restore.locate_silent(responding, round).await;
+                }
             }
             let excluded_by = self.gate.lock().excluded_by.clone();
             if let Some(by) = excluded_by {
@@ -351,12 +354,14 @@ impl Generations {
                 }
             } else if self.restore.is_unsettled() {
                 quarantines = Quarantines::default();
-                leaders = self.learn_leaders(&reports);
+                named = self.learn_leaders(&reports);
                 round = round.wrapping_add(1);
+                self.search_members(bootstrapper, &reports).await;
                 self.settle_restore(&reports, round).await;
                 tokio::time::sleep(RETRY_INTERVAL).await;
             } else if self.gate.lock().is_open() {
-                leaders.clear();
+                named.clear();
+                self.restore.end_catch_up().await;
                 // Advance only while a peer responds. Otherwise an isolated copy of the data
                 // directory could overtake the original.
                 if !reports.is_empty() {
@@ -369,13 +374,15 @@ impl Generations {
                 let (unaware, reports): (BTreeMap<_, _>, _) = (reports.into_iter())
                     .partition(|(peer, report)| self.disagrees_on_recovery(peer, report));
                 self.restore.offer_plan(unaware.keys()).await;
-                leaders = self.learn_leaders(&reports);
                 let roles = Roles {
                     own: &self.name,
                     voters: &self.other_voters(),
-                    survivors: &survivors,
+                    survivors: self.recovery.awaits_survivors().then_some(&survivors),
+                    has_other_voters: self.restore.is_catching_up(),
                 };
-                quarantines.steer(&roles, &self.rafts, &self.gate, &reports);
+                let needed = quarantines.steer(&roles, &self.rafts, &self.gate, &reports);
+                named = &self.learn_leaders(&reports) | &needed.voters;
+                self.restore.note_awaited(needed.awaited);
                 round = round.wrapping_add(1);
                 if round.is_multiple_of(REPORT_ROUNDS) {
                     let silent = peers.iter().filter(|peer| !reports.contains_key(*peer));
@@ -559,6 +566,7 @@ impl Generations {
             address: self.address.clone(),
             is_stale: false,
             asks_to_advance: true,
+            asks_for_voters: false,
         }
     }
 
@@ -626,6 +634,11 @@ impl Generations {
                     // A report's position names its group, so the later ones must wait too.
                     None => break,
                 }
+            }
+        }
+        if !sent.asks_for_voters {
+            for group in &mut groups {
+                group.voters.clear();
             }
         }
         Report {

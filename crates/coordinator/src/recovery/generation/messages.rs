@@ -1,22 +1,50 @@
 //! The request and the response of `GENERATION`.
 
-use rivven_core_types::{Address, Incarnation, LogIndex, NodeName, RpcKind, Term};
+use rivven_core_types::{Address, Bytes, Incarnation, LogIndex, NodeName, RpcKind, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::{Codec, Method, decode, encode, frame};
 use crate::recovery::quorum_record::Cohort;
 
 pub(super) const GENERATION: Method<Announcement, Report> =
-    Method::new(RpcKind::GENERATION, Codec::META, REPORT);
+    Method::new(RpcKind::GENERATION, ANNOUNCEMENT, REPORT);
+/// Earlier releases ignore the body of the request.
+const ANNOUNCEMENT: Codec<Announcement> = Codec {
+    encode: |sent| {
+        let body: &[u8] = if sent.asks_for_voters { &[1] } else { &[] };
+        frame(encode(sent)?, Bytes::from_static(body))
+    },
+    decode: |frame| {
+        Ok(Announcement {
+            asks_for_voters: !frame.body.is_empty(),
+            ..decode(&frame.meta)?
+        })
+    },
+};
+/// The body is empty, the cohort, or the cohort and the voters. Trailing bytes are an error, so no
+/// body can be read in two ways.
 const REPORT: Codec<Report> = Codec {
     encode: |report| {
-        let cohort = report.cohort.as_ref().map(encode).transpose()?;
-        frame(encode(report)?, cohort.unwrap_or_default())
+        let voters = Vec::from_iter(report.groups.iter().map(|group| &group.voters));
+        let body = match &report.cohort {
+            None => Bytes::new(),
+            Some(cohort) if voters.iter().all(|names| names.is_empty()) => encode(cohort)?,
+            Some(cohort) => encode(&(cohort, voters))?,
+        };
+        frame(encode(report)?, body)
     },
     decode: |frame| {
         let mut report: Report = decode(&frame.meta)?;
-        if !frame.body.is_empty() {
-            report.cohort = Some(decode(&frame.body)?);
+        if frame.body.is_empty() {
+            return Ok(report);
+        }
+        let (cohort, voters): (Cohort, Vec<Vec<NodeName>>) = match decode(&frame.body) {
+            Ok(both) => both,
+            Err(_) => (decode(&frame.body)?, Vec::new()),
+        };
+        report.cohort = Some(cohort);
+        for (group, voters) in report.groups.iter_mut().zip(voters) {
+            group.voters = voters;
         }
         Ok(report)
     },
@@ -59,6 +87,9 @@ pub(crate) struct Announcement {
     /// Asks the receiver to advance its own generation before it responds. Set by a sender that is
     /// about to stop, or that was contacted by another process with the receiver's name.
     pub(super) asks_to_advance: bool,
+    /// Whether the sender can read [`GroupReport::voters`]. Sent in the body of the request.
+    #[serde(skip)]
+    pub(super) asks_for_voters: bool,
 }
 
 /// The response to `GENERATION`.
@@ -87,6 +118,10 @@ pub(crate) struct GroupReport {
     pub(super) leader: Option<(NodeName, Address)>,
     /// Set if the responder leads and a quorum has just acknowledged it.
     pub(super) leadership: Option<Leadership>,
+    /// The voters according to the responder's log. Sent in the body of the response, and empty
+    /// between nodes of which one runs an earlier release.
+    #[serde(skip)]
+    pub(super) voters: Vec<NodeName>,
 }
 
 /// What a Raft leader knows about the node that sent the `GENERATION` request.
@@ -95,4 +130,55 @@ pub(crate) struct Leadership {
     pub(super) is_member: bool,
     /// The last log entry that the requesting node has acknowledged as durable.
     pub(super) matched: Option<LogIndex>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GENERATION_ONE: Generation = Generation {
+        process: 1,
+        at_start: 1,
+        current: 1,
+    };
+
+    #[test]
+    fn an_earlier_release_reads_the_request_and_asks_for_no_voters() {
+        let sent = Announcement {
+            generation: GENERATION_ONE,
+            address: "host:1".parse().unwrap(),
+            is_stale: true,
+            asks_to_advance: false,
+            asks_for_voters: true,
+        };
+        let frame = (ANNOUNCEMENT.encode)(&sent).unwrap();
+        assert_eq!((ANNOUNCEMENT.decode)(&frame).unwrap(), sent);
+
+        let earlier = Codec::<Announcement>::META;
+        let frame = (earlier.encode)(&(earlier.decode)(&frame).unwrap()).unwrap();
+        assert!(!(ANNOUNCEMENT.decode)(&frame).unwrap().asks_for_voters);
+    }
+
+    #[test]
+    fn without_voters_the_body_is_that_of_earlier_releases() {
+        for voters in [vec![], vec![NodeName::new("a").unwrap()]] {
+            let is_extended = !voters.is_empty();
+            let report = Report {
+                incarnation: Incarnation::from_bytes([1; 16]),
+                generation: GENERATION_ONE,
+                seen: None,
+                groups: vec![GroupReport {
+                    term: Term::new(1),
+                    last_log: None,
+                    leader: None,
+                    leadership: None,
+                    voters,
+                }],
+                cohort: Some(Cohort::default()),
+            };
+            let frame = (REPORT.encode)(&report).unwrap();
+            assert_eq!((REPORT.decode)(&frame).unwrap(), report);
+            assert_eq!(decode::<Cohort>(&frame.body).is_err(), is_extended);
+        }
+    }
 }

@@ -18,7 +18,8 @@ struct LocalView {
     term: Term,
     last_log: Option<(Term, LogIndex)>,
     applied: Option<LogIndex>,
-    other_voters: Vec<NodeName>,
+    /// The result of [`other_voters`].
+    other_voters: Option<Vec<NodeName>>,
 }
 
 /// A stale node's progress in catching up in one Raft group.
@@ -66,7 +67,10 @@ fn without_leader(local: &LocalView, reports: &BTreeMap<&NodeName, &GroupReport>
         let leads = matches!(&report.leader, Some((leader, _)) if leader == name);
         Some((report.last_log, leads, name))
     };
-    let logs: Option<Vec<_>> = local.other_voters.iter().map(log_of).collect();
+    let Some(voters) = &local.other_voters else {
+        return Access::Closed;
+    };
+    let logs: Option<Vec<_>> = voters.iter().map(log_of).collect();
     match logs.map(|logs| logs.into_iter().max()) {
         None => Access::Closed,
         Some(Some((best, _, name))) if best > local.last_log => Access::Follow(name.clone()),
@@ -79,8 +83,50 @@ pub(super) struct Roles<'a> {
     pub(super) own: &'a NodeName,
     /// The other voters of any Raft group.
     pub(super) voters: &'a BTreeSet<NodeName>,
-    /// The other survivors of a pending recovery. They count as the voters.
-    pub(super) survivors: &'a BTreeSet<NodeName>,
+    /// The other survivors, while a recovery waits for them. They count as the voters.
+    pub(super) survivors: Option<&'a BTreeSet<NodeName>>,
+    /// Whether the node has learned that there are other voters, even if its logs name none.
+    pub(super) has_other_voters: bool,
+}
+
+/// The voters of a Raft group without this node, or `None` if they are not known yet. `own_voters`
+/// are those in this node's log, which ends at `own_log`.
+///
+/// The voters may have changed since the copy was made, so the most up-to-date log names them. A
+/// majority of them has taken part in any further change. One of their reports then shows an even
+/// newer log, and that one names the voters.
+fn other_voters(
+    roles: &Roles<'_>,
+    own_log: Option<(Term, LogIndex)>,
+    own_voters: &[NodeName],
+    reports: &BTreeMap<&NodeName, &GroupReport>,
+) -> Option<Vec<NodeName>> {
+    // Until this node has caught up, the leader's log may have replaced the entry that made the
+    // survivors the voters.
+    if let Some(survivors) = roles.survivors {
+        return Some(survivors.iter().cloned().collect());
+    }
+    let newer = reports.values().filter(|report| report.last_log > own_log);
+    let newest = newer
+        .filter(|report| !report.voters.is_empty())
+        .max_by_key(|report| report.last_log);
+    let mut voters = newest.map_or(own_voters, |report| &report.voters).to_vec();
+    voters.retain(|name| name != roles.own);
+    if voters.is_empty() {
+        // The data directory was copied before this node or the others joined the group, so use
+        // the voters of the other groups.
+        voters.extend(roles.voters.iter().cloned());
+    }
+    let is_known = !voters.is_empty() || !roles.has_other_voters;
+    is_known.then_some(voters)
+}
+
+/// The voters that matter to a quarantine at the moment.
+#[derive(Debug, Default)]
+pub(super) struct Needed {
+    pub(super) voters: BTreeSet<NodeName>,
+    /// Those whose missing reports keep this node out of a Raft group.
+    pub(super) awaited: BTreeSet<NodeName>,
 }
 
 /// The quarantine of each Raft group.
@@ -96,34 +142,34 @@ impl Quarantines {
         rafts: &RaftGroups,
         gate: &SharedGate,
         reports: &BTreeMap<NodeName, Report>,
-    ) {
+    ) -> Needed {
+        let mut needed = Needed::default();
         for (index, (raft, quarantine)) in rafts.iter().zip(&mut self.0).enumerate() {
-            let status = raft.status();
-            let mut other_voters: Vec<_> = status.voters.into_iter().map(|v| v.name).collect();
-            if !roles.survivors.is_empty() {
-                // Use the survivors as the voters. Until this node has caught up, the leader's log
-                // may have replaced the entry that made them the voters.
-                other_voters = roles.survivors.iter().cloned().collect();
-            } else if other_voters.is_empty() {
-                // The data directory was copied before this node joined the group, so use the
-                // voters of the others.
-                other_voters.extend(roles.voters.iter().cloned());
-            }
-            other_voters.retain(|name| name != roles.own);
-            let local = LocalView {
-                term: status.term,
-                last_log: raft.last_log_id(),
-                applied: status.applied,
-                other_voters,
-            };
             let of_group = reports.iter();
             let of_group = of_group.filter_map(|(name, r)| Some((name, r.groups.get(index)?)));
-            let decided = quarantine.decide(&local, &of_group.gather());
+            let of_group: BTreeMap<_, _> = of_group.gather();
+            let status = raft.status();
+            let own_voters = Vec::from_iter(status.voters.into_iter().map(|v| v.name));
+            let last_log = raft.last_log_id();
+            let local = LocalView {
+                term: status.term,
+                last_log,
+                applied: status.applied,
+                other_voters: other_voters(roles, last_log, &own_voters, &of_group),
+            };
+            let decided = quarantine.decide(&local, &of_group);
             let access = &mut gate.lock().access[index];
             if *access != Access::Open {
                 *access = decided;
             }
+            for voter in local.other_voters.into_iter().flatten() {
+                if *access == Access::Closed && !of_group.contains_key(&voter) {
+                    needed.awaited.insert(voter.clone());
+                }
+                needed.voters.insert(voter);
+            }
         }
+        needed
     }
 }
 
@@ -162,6 +208,7 @@ pub(super) async fn report_group(
         last_log,
         leader: leader.map(|b| (b.info.name.clone(), b.info.cluster_addr.clone())),
         leadership: leadership.filter(|leadership| may_revert || !leadership.is_member),
+        voters: status.voters.into_iter().map(|voter| voter.name).collect(),
     })
 }
 
@@ -180,6 +227,7 @@ mod tests {
             last_log: Some((Term::new(term), LogIndex::new(index))),
             leader: None,
             leadership: None,
+            voters: Vec::new(),
         }
     }
 
@@ -200,13 +248,14 @@ mod tests {
         (term, index): (u64, u64),
         reports: &[GroupReport],
     ) -> Access {
+        let voters = [name("a"), name("b")];
         let local = LocalView {
             term: Term::new(term),
             last_log: follower(term, index).last_log,
             applied: Some(LogIndex::new(index)),
-            other_voters: vec![name("a"), name("b")],
+            other_voters: Some(voters.to_vec()),
         };
-        state.decide(&local, &local.other_voters.iter().zip(reports).collect())
+        state.decide(&local, &voters.iter().zip(reports).collect())
     }
 
     #[test]
@@ -250,6 +299,60 @@ mod tests {
         });
         let access = decide(&mut Quarantine::default(), (1, 5), &[report]);
         assert_eq!(access, Access::Open);
+    }
+
+    /// The decision of the node "own", whose log ends at index 5 and names `own_voters`. Each report
+    /// is that of a follower: its name, the end of its log and its voters. A name is one letter.
+    fn decide_after_changes(own_voters: &str, reports: &[(&str, u64, &str)]) -> Access {
+        let voters = |others: &str| {
+            let others = others.chars().map(|letter| name(&letter.to_string()));
+            Vec::from_iter(others.chain([name("own")]))
+        };
+        let reports = Vec::from_iter(reports.iter().map(|(peer, index, others)| {
+            let report = GroupReport {
+                voters: voters(others),
+                ..follower(1, *index)
+            };
+            (name(peer), report)
+        }));
+        let reports = reports.iter().map(|(peer, it)| (peer, it)).collect();
+        let roles = Roles {
+            own: &name("own"),
+            voters: &BTreeSet::new(),
+            survivors: None,
+            has_other_voters: true,
+        };
+        let last_log = follower(1, 5).last_log;
+        let local = LocalView {
+            last_log,
+            other_voters: other_voters(&roles, last_log, &voters(own_voters), &reports),
+            ..LocalView::default()
+        };
+        Quarantine::default().decide(&local, &reports)
+    }
+
+    #[test]
+    fn the_newest_log_names_the_voters_that_must_report() {
+        let former = [("a", 8, "ac"), ("b", 7, "ab")];
+        assert_eq!(decide_after_changes("ab", &former), Access::Closed);
+        let changed_again = [("a", 8, "ac"), ("c", 9, "cd")];
+        assert_eq!(decide_after_changes("ab", &changed_again), Access::Closed);
+        let present = [("a", 8, "ac"), ("c", 9, "ac")];
+        assert_eq!(
+            decide_after_changes("ab", &present),
+            Access::Follow(name("c"))
+        );
+    }
+
+    #[test]
+    fn a_former_only_voter_waits_for_the_present_ones() {
+        assert_eq!(decide_after_changes("", &[]), Access::Closed);
+        let present = [("a", 9, "ab"), ("b", 8, "ab")];
+        assert_eq!(decide_after_changes("", &present[..1]), Access::Closed);
+        assert_eq!(
+            decide_after_changes("", &present),
+            Access::Follow(name("a"))
+        );
     }
 
     /// The end of the log that `node` reports, if it reports the group at all.

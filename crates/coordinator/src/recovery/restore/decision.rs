@@ -92,6 +92,10 @@ pub(super) struct Responses {
     pub(super) earlier_releases: BTreeSet<NodeName>,
     /// Whether one of them leads the metadata group, and a quorum has just confirmed that.
     pub(super) has_leader: bool,
+    /// All peers that the node knows of, whether they respond or not.
+    pub(super) known: BTreeSet<NodeName>,
+    /// Whether a seed has yet to respond, or running peers have not had the time to make contact.
+    pub(super) is_searching: bool,
 }
 
 pub(super) fn decide(own: &Standing, responses: &Responses) -> Decision {
@@ -117,6 +121,16 @@ pub(super) fn decide(own: &Standing, responses: &Responses) -> Decision {
     // every committed entry.
     if newest.voters.iter().filter(is_intact).count() * 2 >= newest.voters.len() {
         return Decision::CatchUp;
+    }
+    // The cluster may have grown since the backup of its only node, and no member in that backup
+    // can tell.
+    if newest.members().all(|it| it.raft_id == own.node.raft_id) {
+        let is_silent = |name: &&NodeName| !responses.standings.contains_key(*name);
+        let known = responses.known.difference(&own.missing);
+        let silent = Vec::from_iter(known.filter(is_silent).cloned());
+        if responses.is_searching || !silent.is_empty() {
+            return Decision::Wait(silent);
+        }
     }
     let is_given_up = |member: &&Node| all().any(|s| s.missing.contains(&member.name));
     let (lost, needed): (Vec<&Node>, Vec<&Node>) = newest.members().partition(is_given_up);
@@ -239,6 +253,29 @@ mod tests {
             ..restored(5)
         };
         assert_eq!(decide_among(&given_up, &all), waits_for(&[]));
+    }
+
+    #[test]
+    fn a_node_that_was_alone_looks_for_later_members_before_it_recovers() {
+        let own = Standing {
+            voters: vec![node(1)],
+            learners: Vec::new(),
+            ..restored(1)
+        };
+        let mut responses = Responses {
+            is_searching: true,
+            ..Responses::default()
+        };
+        assert_eq!(decide(&own, &responses), waits_for(&[]));
+        responses.is_searching = false;
+        assert!(matches!(decide(&own, &responses), Decision::Recover(_)));
+
+        responses.known.insert(node(2).name);
+        assert_eq!(decide(&own, &responses), waits_for(&[2]));
+        responses.standings.insert(node(2).name, intact(2));
+        assert_eq!(decide(&own, &responses), waits_for(&[3, 4]));
+        responses.standings.insert(node(3).name, intact(3));
+        assert_eq!(decide(&own, &responses), Decision::CatchUp);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use rivven_core_types::{
 };
 use rivven_raft_store::Member;
 use rivven_raft_store::offline::times_forced;
+use tokio::time::Instant;
 
 use super::decision::{Decision, Node, Plan, Responses, Standing, decide};
 use super::mark::Mark;
@@ -32,6 +33,9 @@ const RESTORE: Method<Standing, Standing> =
 const CALL_DEADLINE: Duration = Duration::from_secs(1);
 /// The number of polls of the peers between two questions for addresses.
 const LOCATE_ROUNDS: u32 = 5;
+/// How long a node whose backup names no other member listens for them. A running member announces
+/// its generation every second, but may first wait out the transport's backoff.
+const LISTENING_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct Progress {
@@ -44,6 +48,11 @@ struct Progress {
     silent: Vec<NodeName>,
     /// The addresses that peers have announced themselves. Those in the Raft log may be older.
     announced: BTreeMap<NodeName, Address>,
+    /// The seeds that did not respond to the last probe.
+    silent_seeds: Vec<Address>,
+    /// Whether the node has decided to catch up, and has not done so yet. The stored mark still
+    /// waits meanwhile, so the node decides again after a restart.
+    is_catching_up: bool,
 }
 
 /// This node's side of a restore.
@@ -55,6 +64,7 @@ pub(crate) struct Restore {
     state: StateWatch,
     network: Arc<dyn ClusterNetwork>,
     call_deadline: Duration,
+    listens_until: Instant,
     vfs: Arc<dyn Vfs>,
     io: SharedIoExecutor,
     data_dir: PathBuf,
@@ -81,6 +91,7 @@ impl Restore {
             state: context.state.clone(),
             network: Arc::clone(&context.network.rpc),
             call_deadline: context.config.raft.deadline(CALL_DEADLINE),
+            listens_until: Instant::now() + context.config.raft.deadline(LISTENING_TIME),
             vfs: Arc::clone(&context.ports.vfs),
             io: Arc::clone(&context.ports.io),
             data_dir: context.config.data_dir.clone(),
@@ -133,7 +144,30 @@ impl Restore {
         self.is_waiting() || self.due_plan().is_some()
     }
 
-    /// The members without which this node cannot decide.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        lock(&self.progress).is_catching_up
+    }
+
+    /// Whether the metadata log names no other member.
+    pub(crate) fn was_alone(&self) -> bool {
+        let status = self.rafts.metadata().status();
+        let mut members = status.voters.iter().chain(&status.learners);
+        members.all(|member| member.name == self.own.name)
+    }
+
+    pub(crate) fn note_silent_seeds(&self, seeds: Vec<Address>) {
+        lock(&self.progress).silent_seeds = seeds;
+    }
+
+    /// Records the voters without which this node cannot catch up.
+    pub(crate) fn note_awaited(&self, voters: BTreeSet<NodeName>) {
+        let mut progress = lock(&self.progress);
+        if progress.is_catching_up {
+            progress.silent = voters.into_iter().collect();
+        }
+    }
+
+    /// The members without which this node cannot decide or catch up.
     pub(crate) fn awaited(&self) -> Vec<NodeName> {
         lock(&self.progress).silent.clone()
     }
@@ -142,7 +176,13 @@ impl Restore {
     pub(crate) fn describe_wait(&self) -> String {
         let progress = lock(&self.progress);
         let names: Vec<&str> = progress.silent.iter().map(NodeName::as_str).collect();
+        let seeds = Vec::from_iter(progress.silent_seeds.iter().map(Address::to_string));
         match names.join(",") {
+            names if names.is_empty() && !seeds.is_empty() => format!(
+                "it was restored from a backup that names no other node, and waits for its seeds {}. \
+                 Start them, or remove those that no longer exist from its configuration",
+                seeds.join(",")
+            ),
             names if names.is_empty() => "it takes part in a restore from backups".to_owned(),
             names => format!(
                 "it was restored from a backup, and waits for {names}. Start them. For those without \
@@ -151,15 +191,16 @@ impl Restore {
         }
     }
 
-    /// The nodes that a waiting node must hear from.
+    /// The nodes that a restored node asks until it has caught up.
     pub(crate) fn peers(&self) -> BTreeSet<NodeName> {
-        if !self.is_waiting() {
+        if !self.is_waiting() && !self.is_catching_up() {
             return BTreeSet::new();
         }
         let status = self.rafts.metadata().status();
         let members = status.voters.into_iter().chain(status.learners);
         let mut peers = lock(&self.progress).heard_of.clone();
         peers.extend(members.map(|member| member.name));
+        peers.extend(lock(&self.progress).announced.keys().cloned());
         peers.remove(&self.own.name);
         peers
     }
@@ -242,8 +283,7 @@ impl Restore {
     /// Asks one of the `responding` peers where the other members are. A recovery needs each pair of nodes to meet, and
     /// two that have both moved and are no seeds have no other way. The peers take turns, because some know only old addresses.
     pub(crate) async fn locate_silent(&self, responding: Vec<&NodeName>, round: u32) {
-        let is_recovering = self.is_waiting() || self.recovery.awaits_survivors();
-        if !is_recovering || responding.is_empty() || !round.is_multiple_of(LOCATE_ROUNDS) {
+        if responding.is_empty() || !round.is_multiple_of(LOCATE_ROUNDS) {
             return;
         }
         let asked = responding[(round / LOCATE_ROUNDS) as usize % responding.len()];
@@ -316,10 +356,16 @@ impl Restore {
         match decision {
             Decision::Wait(silent) => lock(&self.progress).silent = silent,
             Decision::CatchUp => {
+                // Where the log names no other voter, the node would elect itself without a message.
                 for raft in self.rafts.iter() {
-                    raft.allow_elections().await?;
+                    if !matches!(&raft.status().voters[..], [only] if only.name == self.own.name) {
+                        raft.allow_elections().await?;
+                    }
                 }
-                self.save(Some(mark)).await?;
+                let mut progress = lock(&self.progress);
+                progress.mark = Some(mark);
+                progress.silent.clear();
+                progress.is_catching_up = true;
                 tracing::info!(
                     "this node was restored from a backup, and catches up from the others"
                 );
@@ -331,6 +377,21 @@ impl Restore {
             }
         }
         Ok(())
+    }
+
+    /// Stores the decision to catch up. Call it when the node has caught up in every Raft group.
+    pub(crate) async fn end_catch_up(&self) {
+        let end = async {
+            for raft in self.rafts.iter() {
+                raft.allow_elections().await?;
+            }
+            self.save(self.mark()).await
+        };
+        if self.is_catching_up()
+            && let Err(error) = end.await
+        {
+            tracing::warn!(%error, "the restore cannot go on");
+        }
     }
 
     async fn poll(&self, compared: &BTreeSet<NodeName>, has_leader: bool) -> Decision {
@@ -350,6 +411,9 @@ impl Restore {
                 Err(error) => tracing::debug!(%peer, %error, "no standing"),
             }
         }
+        responses.known = self.peers();
+        let has_silent_seed = !lock(&self.progress).silent_seeds.is_empty();
+        responses.is_searching = has_silent_seed || Instant::now() < self.listens_until;
         decide(&own, &responses)
     }
 
@@ -399,6 +463,8 @@ impl Restore {
         let plan = mark.as_ref().and_then(|mark| mark.plan.as_ref());
         progress.offered.take_if(|offered| Some(&*offered) == plan);
         (progress.mark, progress.silent) = (mark, Vec::new());
+        progress.silent_seeds.clear();
+        progress.is_catching_up = false;
         Ok(())
     }
 }

@@ -9,6 +9,7 @@ use super::super::messages::Report;
 use super::super::record::Condition;
 use super::{Generations, REPORT_ROUNDS};
 use crate::error::CoordinatorError;
+use crate::formation::bootstrapper::Bootstrapper;
 use crate::sync::lock;
 
 impl Generations {
@@ -31,6 +32,24 @@ impl Generations {
         members.extend(status.voters.into_iter().chain(status.learners));
         members.retain(|m| m.name != self.name && self.recovery.is_survivor(m.raft_id));
         members.into_iter().map(|member| member.name).gather()
+    }
+
+    /// Asks the seeds for members that have joined since the backup, unless a member that the backup
+    /// names can tell.
+    pub(super) async fn search_members(
+        &self,
+        bootstrapper: &Bootstrapper,
+        reports: &BTreeMap<NodeName, Report>,
+    ) {
+        if self.restore.is_waiting() && (reports.is_empty() || self.restore.was_alone()) {
+            let seeds = bootstrapper.ask_seeds().await;
+            for member in seeds.members {
+                self.restore.note_address(&member.name, member.address);
+            }
+            self.restore.note_silent_seeds(seeds.silent);
+        } else {
+            self.restore.note_silent_seeds(Vec::new());
+        }
     }
 
     /// Keeps the node out of Raft, and takes its restore one step further.
