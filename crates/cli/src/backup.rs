@@ -108,6 +108,9 @@ enum Action {
         /// The nodes that have neither their data nor a backup
         #[arg(long, required = true, value_name = "A,B", value_delimiter = ',')]
         without: Vec<NodeName>,
+        /// Accept names that the backup does not know
+        #[arg(long)]
+        joined_later: bool,
         #[command(flatten)]
         node: NodeArgs,
     },
@@ -244,6 +247,10 @@ pub(super) fn run(args: BackupArgs, console: Console) -> Result<(), Failure> {
             }
         },
         Action::InBucket(action) => bucket::manage_backups(action, console),
-        Action::Proceed { without, node } => proceed::run(&node.resolve()?.0, &without, console),
+        Action::Proceed {
+            without,
+            joined_later,
+            node,
+        } => proceed::run(&node.resolve()?.0, &without, joined_later, console),
     }
 }

@@ -148,7 +148,7 @@ impl ClusterCoordinator {
             let mark = data_dir::load_restore_mark(&config, &ports).await?;
             if mark
                 .as_ref()
-                .is_some_and(|mark| mark.is_unsettled(&recovery))
+                .is_some_and(|mark| mark.holds_elections(&recovery))
             {
                 raft_stores.hold_elections();
             }

@@ -86,6 +86,8 @@ pub(super) enum Standing {
     Joining(Vec<String>),
     /// The node was restored from a backup, and waits for these nodes.
     Restoring(Vec<NodeName>),
+    /// The same for the seeds at these addresses, which the backup does not know.
+    AwaitingSeeds(Vec<String>),
 }
 
 impl Standing {
@@ -94,7 +96,7 @@ impl Standing {
             Self::Current => None,
             Self::NoQuorum => Some("it has no contact with a quorum"),
             Self::Joining(_) => Some("it has not joined a cluster"),
-            Self::Restoring(_) => Some("it was restored from a backup"),
+            Self::Restoring(_) | Self::AwaitingSeeds(_) => Some("it was restored from a backup"),
         }
     }
 }

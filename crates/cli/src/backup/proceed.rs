@@ -13,8 +13,14 @@ use super::files;
 use crate::console::Console;
 use crate::failure::Failure;
 
-/// Lets the restore of the node in `data_dir` go on without the `missing` nodes.
-pub(super) fn run(data_dir: &Path, missing: &[NodeName], console: Console) -> Result<(), Failure> {
+/// Lets the restore of the node in `data_dir` go on without the `missing` nodes. Unless some have
+/// `joined_later`, a name that the backup lacks is taken for a mistake.
+pub(super) fn run(
+    data_dir: &Path,
+    missing: &[NodeName],
+    joined_later: bool,
+    console: Console,
+) -> Result<(), Failure> {
     let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
     let identity = Identity::read(&vfs, data_dir).map_err(|error| {
         let dir = data_dir.display();
@@ -28,9 +34,12 @@ pub(super) fn run(data_dir: &Path, missing: &[NodeName], console: Console) -> Re
     let mut others: Vec<&str> = members.map(|member| member.name.as_str()).collect();
     others.retain(|name| *name != identity.node_name.as_str());
     others.sort_unstable();
-    if let Some(unknown) = missing.iter().find(|n| !others.contains(&n.as_str())) {
+    if let Some(unknown) = missing.iter().find(|n| !others.contains(&n.as_str()))
+        && (!joined_later || *unknown == identity.node_name)
+    {
         return Err(Failure::BadInput(format!(
-            "{unknown} is none of the other nodes that the backup of {} knows: {}",
+            "{unknown} is none of the other nodes that the backup of {} knows: {}. If it has \
+             joined since, add --joined-later",
             identity.node_name,
             others.join(", ")
         )));

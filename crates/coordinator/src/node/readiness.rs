@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rivven_core_types::{FencedState, NodeName};
+use rivven_core_types::{Address, FencedState, NodeName};
 use rivven_metadata::{BrokerRecord, LevelRange};
 
 use super::ClusterCoordinator;
@@ -139,6 +139,10 @@ impl ClusterCoordinator {
 
     pub(crate) fn awaited_by_restore(&self) -> Vec<NodeName> {
         self.inner.generations.restore().awaited()
+    }
+
+    pub(crate) fn seeds_awaited_by_restore(&self) -> Vec<Address> {
+        self.inner.generations.restore().awaited_seeds()
     }
 
     /// Why this member's broker is not active, if it is not.

@@ -21,7 +21,7 @@ use std::path::Path;
 use rivven_core_types::{Gather as _, NodeName, Vfs};
 
 pub(crate) use self::exchange::Restore;
-pub(crate) use self::mark::Mark;
+pub(crate) use self::mark::{LeftGroups, Mark};
 use crate::error::CoordinatorError;
 
 /// Marks the data directory of a stopped node as restored from a backup. Call it after each such

@@ -127,6 +127,7 @@ impl ReportCollector {
             is_current: is_confirmed || self.is_in_session_with_majority(&nodes),
             joining,
             awaited_by_restore: self.node.awaited_by_restore(),
+            seeds_awaited_by_restore: self.node.seeds_awaited_by_restore(),
             nodes,
             logs: Arc::clone(&received.logs),
             new_records,

@@ -42,6 +42,17 @@ pub(super) fn standing(facts: &Facts<'_>) -> Option<Finding> {
         Standing::Current => return None,
         Standing::NoQuorum => (Cause::QuorumLost, no_quorum(facts)),
         Standing::Restoring(awaited) => (Cause::QuorumLost, restoring(facts, awaited)),
+        Standing::AwaitingSeeds(seeds) => {
+            let message = format!(
+                "{own} was restored from a backup, and waits for its seeds {}, which may have newer data.",
+                list(seeds)
+            );
+            let action = format!(
+                "Start the nodes there. If they no longer exist, remove them from `seeds` or \
+                 `initial_members`, and restart {own}. An only node then needs `mode: standalone`."
+            );
+            (Cause::QuorumLost, (message, action))
+        }
         Standing::Joining(reasons) => {
             let absent = names(facts, |node| !node.contact.responds());
             let why = match (absent.is_empty(), reasons.is_empty()) {
@@ -80,8 +91,14 @@ fn restoring(facts: &Facts<'_>, awaited: &[NodeName]) -> (String, String) {
             list(&running)
         )
     } else {
+        let is_known = |name: &&str| facts.nodes.iter().any(|node| node.name == *name);
+        let seeds = if absent.iter().all(is_known) {
+            String::new()
+        } else {
+            format!(" If a node runs already, add it to the `seeds` of {own}, and restart {own}.")
+        };
         format!(
-            "Start {}. If a node has no backup, see `rivven-node backup proceed --help`.",
+            "Start {}.{seeds} If a node has no backup, see `rivven-node backup proceed --help`.",
             list(&absent)
         )
     };

@@ -131,6 +131,7 @@ impl Generations {
             network: Arc::clone(&context.network.rpc),
             io: Arc::clone(&ports.io),
         };
+        this.guard_left_groups();
         let (voters, is_quarantined) = (this.other_voters(), this.is_quarantined());
         let mut gate = this.gate.lock();
         gate.unchecked = voters;
@@ -356,12 +357,14 @@ impl Generations {
                 quarantines = Quarantines::default();
                 named = self.learn_leaders(&reports);
                 round = round.wrapping_add(1);
-                self.search_members(bootstrapper, &reports).await;
-                self.settle_restore(&reports, round).await;
+                self.settle_restore(bootstrapper, &reports, round).await;
                 tokio::time::sleep(RETRY_INTERVAL).await;
             } else if self.gate.lock().is_open() {
                 named.clear();
                 self.restore.end_catch_up().await;
+                self.restore.rejoin_groups().await;
+                self.restore.release_elections().await;
+                self.guard_left_groups();
                 // Advance only while a peer responds. Otherwise an isolated copy of the data
                 // directory could overtake the original.
                 if !reports.is_empty() {
@@ -371,6 +374,8 @@ impl Generations {
                 self.end_restore().await;
                 tokio::time::sleep(INTERVAL).await;
             } else {
+                self.restore.release_elections().await;
+                self.guard_left_groups();
                 let (unaware, reports): (BTreeMap<_, _>, _) = (reports.into_iter())
                     .partition(|(peer, report)| self.disagrees_on_recovery(peer, report));
                 self.restore.offer_plan(unaware.keys()).await;
@@ -378,11 +383,11 @@ impl Generations {
                     own: &self.name,
                     voters: &self.other_voters(),
                     survivors: self.recovery.awaits_survivors().then_some(&survivors),
-                    has_other_voters: self.restore.is_catching_up(),
+                    is_catching_up: self.restore.is_catching_up(),
                 };
                 let needed = quarantines.steer(&roles, &self.rafts, &self.gate, &reports);
                 named = &self.learn_leaders(&reports) | &needed.voters;
-                self.restore.note_awaited(needed.awaited);
+                self.restore.note_catch_up(needed.awaited, needed.left);
                 round = round.wrapping_add(1);
                 if round.is_multiple_of(REPORT_ROUNDS) {
                     let silent = peers.iter().filter(|peer| !reports.contains_key(*peer));

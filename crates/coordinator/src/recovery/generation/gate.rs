@@ -29,12 +29,24 @@ pub(super) enum Access {
     Open,
 }
 
+/// How a restored node takes part in a Raft group that it has left. It never votes there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outside {
+    Closed,
+    /// The node is about to become a member again, and accepts entries.
+    Joining,
+}
+
 /// Filters Raft messages by group and peer. At first it lets none pass.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     pub(super) access: [Access; GROUP_COUNT],
+    /// Restricts `access` further.
+    pub(super) outside: [Option<Outside>; GROUP_COUNT],
     /// The voters that have not yet compared generations with this process.
     pub(super) unchecked: BTreeSet<NodeName>,
+    /// The peers whose requests have been refused. They take this node for a member of their cluster.
+    pub(super) refused: BTreeSet<NodeName>,
     /// Set while the node does not know with whom it must compare generations. No Raft message passes.
     pub(super) awaits_voters: bool,
     /// A peer that reported that the cluster was recovered from a lost quorum without this node.
@@ -56,8 +68,14 @@ impl Gate {
     }
 
     fn admits(&self, peer: &NodeName, group: RaftGroupId, kind: RpcKind, way: Direction) -> bool {
+        let is_election = matches!(
+            kind,
+            RpcKind::RAFT_VOTE | RpcKind::RAFT_PRE_VOTE | RpcKind::RAFT_TRANSFER
+        );
+        let is_kept_outside = self.outside[index_of(group)]
+            .is_some_and(|outside| outside == Outside::Closed || is_election);
         match &self.access[index_of(group)] {
-            _ if self.is_shut() => false,
+            _ if self.is_shut() || is_kept_outside => false,
             Access::Closed => false,
             Access::Open => !self.unchecked.contains(peer),
             Access::Follow(trusted) if trusted != peer => false,
@@ -98,8 +116,12 @@ impl SharedGate {
         way: Direction,
     ) -> Result<(), RpcError> {
         let group = raft_group_of(request)?;
-        if self.lock().admits(peer, group, request.kind, way) {
+        let mut gate = self.lock();
+        if gate.admits(peer, group, request.kind, way) {
             return Ok(());
+        }
+        if way == Direction::Inbound {
+            gate.refused.insert(peer.clone());
         }
         let text = "the node has not yet confirmed that its data directory is current";
         Err(RpcError::Refused(text.to_owned()))
@@ -152,6 +174,24 @@ mod tests {
         for way in [Inbound, Outbound] {
             assert!(gate.admits(&a, RaftGroupId::GROUPS, RpcKind::RAFT_VOTE, way));
             assert!(!gate.admits(&b, RaftGroupId::GROUPS, RpcKind::RAFT_VOTE, way));
+        }
+    }
+
+    #[test]
+    fn a_node_never_votes_in_a_group_that_it_has_left() {
+        let peer = NodeName::new("a").unwrap();
+        let mut gate = Gate::default();
+        gate.set_all(&Access::Open);
+        for (outside, accepts_entries) in [(Outside::Closed, false), (Outside::Joining, true)] {
+            gate.outside[1] = Some(outside);
+            let admits = |group, kind| gate.admits(&peer, group, kind, Inbound);
+            assert_eq!(
+                admits(RaftGroupId::GROUPS, RpcKind::RAFT_APPEND),
+                accepts_entries
+            );
+            assert!(!admits(RaftGroupId::GROUPS, RpcKind::RAFT_VOTE));
+            assert!(admits(RaftGroupId::METADATA, RpcKind::RAFT_VOTE));
+            assert!(gate.is_open());
         }
     }
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use rivven_core_types::{Gather as _, LogIndex, NodeName, RaftNodeId, Term};
 use rivven_raft_store::{RaftHandle, RaftState};
 
-use super::gate::{Access, SharedGate};
+use super::gate::{Access, Outside, SharedGate};
 use super::messages::{GroupReport, Leadership, Report};
 use crate::raft::registry::{GROUP_COUNT, RaftGroups};
 use crate::raft::state_watch::StateWatch;
+use crate::recovery::restore::LeftGroups;
 
 /// The stale node's own state in the group.
 #[derive(Debug, Clone, Default)]
@@ -28,6 +29,8 @@ struct Quarantine {
     /// The index to catch up to: the end of a leader's log, as reported after this process started.
     /// Every entry that an earlier process of this node helped to commit lies at or before it.
     target: Option<LogIndex>,
+    /// The end of the leader's log, if the leader has last reported that this node is no member.
+    left_at: Option<(Term, LogIndex)>,
 }
 
 impl Quarantine {
@@ -42,6 +45,7 @@ impl Quarantine {
         };
         let target = Some(self.target.map_or(end, |target| target.min(end)));
         self.target = target;
+        self.left_at = report.last_log.filter(|_| !leadership.is_member);
         // Both indexes must reach the target: the leader's `matched` may predate the restore, and
         // `applied` may be ahead of this node's disk.
         let has_caught_up =
@@ -85,8 +89,9 @@ pub(super) struct Roles<'a> {
     pub(super) voters: &'a BTreeSet<NodeName>,
     /// The other survivors, while a recovery waits for them. They count as the voters.
     pub(super) survivors: Option<&'a BTreeSet<NodeName>>,
-    /// Whether the node has learned that there are other voters, even if its logs name none.
-    pub(super) has_other_voters: bool,
+    /// Whether a restored node has decided to catch up. There are other voters then, even if its logs
+    /// name none.
+    pub(super) is_catching_up: bool,
 }
 
 /// The voters of a Raft group without this node, or `None` if they are not known yet. `own_voters`
@@ -117,7 +122,7 @@ fn other_voters(
         // the voters of the other groups.
         voters.extend(roles.voters.iter().cloned());
     }
-    let is_known = !voters.is_empty() || !roles.has_other_voters;
+    let is_known = !voters.is_empty() || !roles.is_catching_up;
     is_known.then_some(voters)
 }
 
@@ -127,6 +132,8 @@ pub(super) struct Needed {
     pub(super) voters: BTreeSet<NodeName>,
     /// Those whose missing reports keep this node out of a Raft group.
     pub(super) awaited: BTreeSet<NodeName>,
+    /// The groups in which a restored node has just turned out to need no voter.
+    pub(super) left: LeftGroups,
 }
 
 /// The quarantine of each Raft group.
@@ -158,12 +165,17 @@ impl Quarantines {
                 other_voters: other_voters(roles, last_log, &own_voters, &of_group),
             };
             let decided = quarantine.decide(&local, &of_group);
-            let access = &mut gate.lock().access[index];
-            if *access != Access::Open {
-                *access = decided;
+            let mut gate = gate.lock();
+            if gate.access[index] != Access::Open {
+                gate.access[index] = decided;
+                if let Some(end) = quarantine.left_at.filter(|_| roles.is_catching_up) {
+                    gate.outside[index] = Some(Outside::Closed);
+                    needed.left.insert(index, end);
+                }
             }
+            let is_closed = gate.access[index] == Access::Closed;
             for voter in local.other_voters.into_iter().flatten() {
-                if *access == Access::Closed && !of_group.contains_key(&voter) {
+                if is_closed && !of_group.contains_key(&voter) {
                     needed.awaited.insert(voter.clone());
                 }
                 needed.voters.insert(voter);
@@ -297,8 +309,9 @@ mod tests {
             is_member: false,
             matched: None,
         });
-        let access = decide(&mut Quarantine::default(), (1, 5), &[report]);
-        assert_eq!(access, Access::Open);
+        let (state, end) = (&mut Quarantine::default(), report.last_log);
+        assert_eq!(decide(state, (1, 5), &[report]), Access::Open);
+        assert_eq!(state.left_at, end);
     }
 
     /// The decision of the node "own", whose log ends at index 5 and names `own_voters`. Each report
@@ -320,7 +333,7 @@ mod tests {
             own: &name("own"),
             voters: &BTreeSet::new(),
             survivors: None,
-            has_other_voters: true,
+            is_catching_up: true,
         };
         let last_log = follower(1, 5).last_log;
         let local = LocalView {

@@ -92,10 +92,12 @@ pub(super) struct Responses {
     pub(super) earlier_releases: BTreeSet<NodeName>,
     /// Whether one of them leads the metadata group, and a quorum has just confirmed that.
     pub(super) has_leader: bool,
-    /// All peers that the node knows of, whether they respond or not.
-    pub(super) known: BTreeSet<NodeName>,
-    /// Whether a seed has yet to respond, or running peers have not had the time to make contact.
-    pub(super) is_searching: bool,
+    /// The peers that are known to run, whether they have sent a standing or not.
+    pub(super) running: BTreeSet<NodeName>,
+    /// Whether a seed does not respond that the metadata does not know.
+    pub(super) has_silent_seed: bool,
+    /// Whether running peers have not had the time to make contact yet.
+    pub(super) is_listening: bool,
 }
 
 pub(super) fn decide(own: &Standing, responses: &Responses) -> Decision {
@@ -117,27 +119,28 @@ pub(super) fn decide(own: &Standing, responses: &Responses) -> Decision {
         Some(standing) => !standing.is_older_copy,
         None => responses.earlier_releases.contains(&voter.name),
     };
+    let is_named = |name: &NodeName| all().any(|s| s.missing.contains(name));
+    let is_given_up = |member: &&Node| is_named(&member.name);
     // If at least half of the voters are intact, every majority includes one of them, so they have
-    // every committed entry.
-    if newest.voters.iter().filter(is_intact).count() * 2 >= newest.voters.len() {
+    // every committed entry. Exactly half cannot elect a leader if another voter is gone.
+    let intact = newest.voters.iter().filter(is_intact).count();
+    let has_lost_voter = newest.voters.iter().any(|voter| is_given_up(&voter));
+    if intact * 2 >= newest.voters.len() + usize::from(has_lost_voter) {
         return Decision::CatchUp;
     }
-    // The cluster may have grown since the backup of its only node, and no member in that backup
-    // can tell.
-    if newest.members().all(|it| it.raft_id == own.node.raft_id) {
-        let is_silent = |name: &&NodeName| !responses.standings.contains_key(*name);
-        let known = responses.known.difference(&own.missing);
-        let silent = Vec::from_iter(known.filter(is_silent).cloned());
-        if responses.is_searching || !silent.is_empty() {
-            return Decision::Wait(silent);
-        }
-    }
-    let is_given_up = |member: &&Node| all().any(|s| s.missing.contains(&member.name));
     let (lost, needed): (Vec<&Node>, Vec<&Node>) = newest.members().partition(is_given_up);
     let silent = needed.iter().filter(|member| standing_of(member).is_none());
     let silent: Vec<NodeName> = silent.map(|member| member.name.clone()).collect();
     if !silent.is_empty() {
         return Decision::Wait(silent);
+    }
+    // The cluster may have grown since the backups, and no member in them can tell.
+    let is_unheard = |name: &&NodeName| !responses.standings.contains_key(*name) && !is_named(name);
+    let unheard = Vec::from_iter(responses.running.iter().filter(is_unheard).cloned());
+    // A silent seed has no name, so it may be a node that the operator has given up.
+    let awaits_seed = responses.has_silent_seed && all().all(|s| s.missing.is_empty());
+    if responses.is_listening || awaits_seed || !unheard.is_empty() {
+        return Decision::Wait(unheard);
     }
     let survivors = || needed.iter().filter_map(|member| standing_of(member));
     let mut plan = Plan {
@@ -256,21 +259,42 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_alone_looks_for_later_members_before_it_recovers() {
+    fn half_of_the_voters_recover_once_another_is_given_up() {
+        let of_four = |mut standing: Standing| {
+            standing.voters.append(&mut standing.learners);
+            standing
+        };
+        let mut own = of_four(restored(1));
+        let others = [intact(2), intact(3)].map(of_four);
+        assert_eq!(decide_among(&own, &others), Decision::CatchUp);
+        own.missing.insert(node(4).name);
+        assert!(matches!(decide_among(&own, &others), Decision::Recover(_)));
+    }
+
+    #[test]
+    fn a_node_looks_for_later_members_before_it_recovers() {
         let own = Standing {
             voters: vec![node(1)],
             learners: Vec::new(),
             ..restored(1)
         };
         let mut responses = Responses {
-            is_searching: true,
+            is_listening: true,
             ..Responses::default()
         };
         assert_eq!(decide(&own, &responses), waits_for(&[]));
-        responses.is_searching = false;
-        assert!(matches!(decide(&own, &responses), Decision::Recover(_)));
+        (responses.is_listening, responses.has_silent_seed) = (false, true);
+        assert_eq!(decide(&own, &responses), waits_for(&[]));
+        let proceeding = Standing {
+            missing: [node(9).name].into(),
+            ..own.clone()
+        };
+        let recovers = |decision| matches!(decision, Decision::Recover(_));
+        assert!(recovers(decide(&proceeding, &responses)));
+        responses.has_silent_seed = false;
+        assert!(recovers(decide(&own, &responses)));
 
-        responses.known.insert(node(2).name);
+        responses.running.insert(node(2).name);
         assert_eq!(decide(&own, &responses), waits_for(&[2]));
         responses.standings.insert(node(2).name, intact(2));
         assert_eq!(decide(&own, &responses), waits_for(&[3, 4]));

@@ -11,16 +11,17 @@ use rivven_core_types::{
     Address, Gather as _, Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest,
     SharedIoExecutor, Vfs, limits,
 };
-use rivven_raft_store::Member;
 use rivven_raft_store::offline::times_forced;
+use rivven_raft_store::{Member, RaftHandle};
 use tokio::time::Instant;
 
 use super::decision::{Decision, Node, Plan, Responses, Standing, decide};
-use super::mark::Mark;
+use super::mark::{LeftGroups, Mark};
 use crate::context::NodeContext;
 use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
+use crate::formation::bootstrapper::Seeds;
 use crate::peers::{Codec, Method};
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
@@ -33,8 +34,8 @@ const RESTORE: Method<Standing, Standing> =
 const CALL_DEADLINE: Duration = Duration::from_secs(1);
 /// The number of polls of the peers between two questions for addresses.
 const LOCATE_ROUNDS: u32 = 5;
-/// How long a node whose backup names no other member listens for them. A running member announces
-/// its generation every second, but may first wait out the transport's backoff.
+/// How long a node listens for members that its backup lacks. A running member announces its
+/// generation every second, but may first wait out the transport's backoff.
 const LISTENING_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -48,7 +49,9 @@ struct Progress {
     silent: Vec<NodeName>,
     /// The addresses that peers have announced themselves. Those in the Raft log may be older.
     announced: BTreeMap<NodeName, Address>,
-    /// The seeds that did not respond to the last probe.
+    /// The members among the seeds, according to the last probe.
+    running_seeds: BTreeSet<NodeName>,
+    /// The seeds that did not respond to that probe, and that the metadata does not know.
     silent_seeds: Vec<Address>,
     /// Whether the node has decided to catch up, and has not done so yet. The stored mark still
     /// waits meanwhile, so the node decides again after a restart.
@@ -148,23 +151,36 @@ impl Restore {
         lock(&self.progress).is_catching_up
     }
 
-    /// Whether the metadata log names no other member.
-    pub(crate) fn was_alone(&self) -> bool {
-        let status = self.rafts.metadata().status();
-        let mut members = status.voters.iter().chain(&status.learners);
-        members.all(|member| member.name == self.own.name)
+    pub(crate) fn note_seeds(&self, seeds: Seeds) {
+        let state = self.state.current();
+        // The metadata tells whether such a node is still needed.
+        let is_known = |seed: &Address| state.brokers().any(|b| b.info.cluster_addr == *seed);
+        let silent = seeds.silent.into_iter().filter(|seed| !is_known(seed));
+        lock(&self.progress).silent_seeds = silent.collect();
+        lock(&self.progress).running_seeds = seeds.members.iter().map(|m| m.name.clone()).gather();
+        for member in seeds.members {
+            self.note_address(&member.name, member.address);
+        }
     }
 
-    pub(crate) fn note_silent_seeds(&self, seeds: Vec<Address>) {
-        lock(&self.progress).silent_seeds = seeds;
+    /// The seeds without which this node cannot decide, if it waits for no member.
+    pub(crate) fn awaited_seeds(&self) -> Vec<Address> {
+        lock(&self.progress).silent_seeds.clone()
     }
 
-    /// Records the voters without which this node cannot catch up.
-    pub(crate) fn note_awaited(&self, voters: BTreeSet<NodeName>) {
+    /// Records the voters without which this node cannot catch up, and the groups that it has left.
+    pub(crate) fn note_catch_up(&self, awaited: BTreeSet<NodeName>, left: LeftGroups) {
         let mut progress = lock(&self.progress);
         if progress.is_catching_up {
-            progress.silent = voters.into_iter().collect();
+            progress.silent = awaited.into_iter().collect();
+            if let Some(mark) = &mut progress.mark {
+                mark.left_groups.extend(left);
+            }
         }
+    }
+
+    pub(crate) fn left_groups(&self) -> LeftGroups {
+        self.mark().unwrap_or_default().left_groups
     }
 
     /// The members without which this node cannot decide or catch up.
@@ -179,7 +195,7 @@ impl Restore {
         let seeds = Vec::from_iter(progress.silent_seeds.iter().map(Address::to_string));
         match names.join(",") {
             names if names.is_empty() && !seeds.is_empty() => format!(
-                "it was restored from a backup that names no other node, and waits for its seeds {}. \
+                "it was restored from a backup, and waits for its seeds {}. \
                  Start them, or remove those that no longer exist from its configuration",
                 seeds.join(",")
             ),
@@ -341,30 +357,27 @@ impl Restore {
     }
 
     /// Takes an unsettled node one step further. `compared` are the peers that have just compared
-    /// generations with it, and `has_leader` says whether one of them leads with a quorum.
+    /// generations with it, and `has_leader` says whether one of them leads with a quorum. `callers`
+    /// have sent Raft messages.
     pub(crate) async fn step(
         &self,
         compared: &BTreeSet<NodeName>,
+        callers: &BTreeSet<NodeName>,
         has_leader: bool,
     ) -> Result<(), CoordinatorError> {
         let decision = match self.due_plan() {
             Some(plan) => Decision::Recover(plan),
-            None => self.poll(compared, has_leader).await,
+            None => self.poll(compared, callers, has_leader).await,
         };
         let mut mark = self.mark().unwrap_or_default();
         mark.is_waiting = false;
         match decision {
             Decision::Wait(silent) => lock(&self.progress).silent = silent,
             Decision::CatchUp => {
-                // Where the log names no other voter, the node would elect itself without a message.
-                for raft in self.rafts.iter() {
-                    if !matches!(&raft.status().voters[..], [only] if only.name == self.own.name) {
-                        raft.allow_elections().await?;
-                    }
-                }
                 let mut progress = lock(&self.progress);
                 progress.mark = Some(mark);
                 progress.silent.clear();
+                progress.silent_seeds.clear();
                 progress.is_catching_up = true;
                 tracing::info!(
                     "this node was restored from a backup, and catches up from the others"
@@ -372,6 +385,7 @@ impl Restore {
             }
             Decision::Recover(plan) => {
                 mark.plan = Some(plan.clone());
+                mark.left_groups.clear();
                 self.save(Some(mark)).await?;
                 self.carry_out(plan).await?;
             }
@@ -381,20 +395,50 @@ impl Restore {
 
     /// Stores the decision to catch up. Call it when the node has caught up in every Raft group.
     pub(crate) async fn end_catch_up(&self) {
-        let end = async {
-            for raft in self.rafts.iter() {
-                raft.allow_elections().await?;
-            }
-            self.save(self.mark()).await
-        };
-        if self.is_catching_up()
-            && let Err(error) = end.await
-        {
-            tracing::warn!(%error, "the restore cannot go on");
+        if self.is_catching_up() {
+            self.try_save(self.mark()).await;
         }
     }
 
-    async fn poll(&self, compared: &BTreeSet<NodeName>, has_leader: bool) -> Decision {
+    /// Forgets the groups that this node has joined again.
+    pub(crate) async fn rejoin_groups(&self) {
+        let Some(mut mark) = self.mark() else {
+            return;
+        };
+        let before = mark.left_groups.len();
+        let logs = Vec::from_iter(self.rafts.iter().map(RaftHandle::last_log_id));
+        let own_end = |index: usize| logs.get(index).copied().flatten();
+        mark.left_groups
+            .retain(|index, end| own_end(*index) < Some(*end));
+        if mark.left_groups.len() < before {
+            self.try_save(Some(mark)).await;
+        }
+    }
+
+    /// Lets a node that has decided campaign again, except in the groups that it has left.
+    pub(crate) async fn release_elections(&self) {
+        let left_groups = self.left_groups();
+        for (index, raft) in self.rafts.iter().enumerate() {
+            // Where an outdated log names no other voter, the node would elect itself without a message.
+            let is_alone = || {
+                raft.status()
+                    .voters
+                    .iter()
+                    .all(|it| it.name == self.own.name)
+            };
+            let holds = left_groups.contains_key(&index) || self.is_catching_up() && is_alone();
+            if !holds && let Err(error) = raft.allow_elections().await {
+                tracing::debug!(%error, "cannot allow elections");
+            }
+        }
+    }
+
+    async fn poll(
+        &self,
+        compared: &BTreeSet<NodeName>,
+        callers: &BTreeSet<NodeName>,
+        has_leader: bool,
+    ) -> Decision {
         let own = self.standing(true);
         let answers = join_all(compared.iter().map(|peer| self.ask(peer, &own))).await;
         let mut responses = Responses {
@@ -411,9 +455,12 @@ impl Restore {
                 Err(error) => tracing::debug!(%peer, %error, "no standing"),
             }
         }
-        responses.known = self.peers();
-        let has_silent_seed = !lock(&self.progress).silent_seeds.is_empty();
-        responses.is_searching = has_silent_seed || Instant::now() < self.listens_until;
+        {
+            let progress = lock(&self.progress);
+            responses.running = &(compared | callers) | &progress.running_seeds;
+            responses.has_silent_seed = !progress.silent_seeds.is_empty();
+        }
+        responses.is_listening = Instant::now() < self.listens_until;
         decide(&own, &responses)
     }
 
@@ -446,12 +493,25 @@ impl Restore {
         blocking::run(&self.io, "rivven-identity", begin).await?
     }
 
-    /// Removes the mark. Call it when this node's partitions have leaders again.
+    /// Removes the mark, or all of it that is no longer needed. Call it when this node's partitions
+    /// have leaders again.
     pub(crate) async fn finish(&self) {
-        let is_done =
-            self.has_mark_that(|_| true) && !self.is_unsettled() && !self.recovery.is_pending();
-        if is_done && let Err(error) = self.save(None).await {
-            tracing::warn!(%error, "cannot remove the mark of a restore");
+        let mark = self.mark();
+        let left_groups = self.left_groups();
+        let rest = (!left_groups.is_empty()).then(|| Mark {
+            left_groups,
+            ..Mark::default()
+        });
+        let is_done = !self.is_unsettled() && !self.is_catching_up() && !self.recovery.is_pending();
+        if is_done && mark != rest {
+            self.try_save(rest).await;
+        }
+    }
+
+    /// For a change that the next round repeats if it has failed.
+    async fn try_save(&self, mark: Option<Mark>) {
+        if let Err(error) = self.save(mark).await {
+            tracing::warn!(%error, "cannot update the mark of a restore");
         }
     }
 

@@ -1,9 +1,11 @@
-//! The file `RESTORE`. It exists from a restore until the node's partitions have leaders again.
+//! The file `RESTORE`. It exists from a restore until the node's partitions have leaders again,
+//! and for as long as it has [`LeftGroups`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::Path;
 
-use rivven_core_types::{NodeName, Vfs};
+use rivven_core_types::{LogIndex, NodeName, Term, Vfs};
 use serde::{Deserialize, Serialize};
 
 use super::decision::Plan;
@@ -12,6 +14,13 @@ use crate::recovery::quorum_record::RecoveryFile;
 use crate::recovery::record_file;
 
 const FILE_NAME: &str = "RESTORE";
+
+/// The Raft groups of which a restored node is no member, each with the end of its leader's log at
+/// that time. The key is the group's position in the registry.
+///
+/// Nobody replicates such a group to the node, so it cannot catch up there. It may have been a voter,
+/// and could form a second majority of the former voters. So it stays out until its log has that end.
+pub(crate) type LeftGroups = BTreeMap<usize, (Term, LogIndex)>;
 
 /// The content of the file. The default is that of a node that takes part in the restore of others.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +33,9 @@ pub(crate) struct Mark {
     pub(super) missing: BTreeSet<NodeName>,
     /// How the cluster recovers, if it has lost its quorum.
     pub(super) plan: Option<Plan>,
+    /// Stored after the record, and only if there are any.
+    #[serde(skip)]
+    pub(super) left_groups: LeftGroups,
 }
 
 impl Mark {
@@ -36,11 +48,26 @@ impl Mark {
     }
 
     pub(crate) fn load(vfs: &dyn Vfs, data_dir: &Path) -> Result<Option<Self>, CoordinatorError> {
-        record_file::load(vfs, &data_dir.join(FILE_NAME))
+        let path = data_dir.join(FILE_NAME);
+        match record_file::load::<(Self, LeftGroups)>(vfs, &path) {
+            Ok(found) => Ok(found.map(|(mark, left_groups)| Self {
+                left_groups,
+                ..mark
+            })),
+            Err(CoordinatorError::DataDir(error)) if error.kind() == ErrorKind::InvalidData => {
+                record_file::load(vfs, &path)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     pub(crate) fn store(&self, vfs: &dyn Vfs, data_dir: &Path) -> Result<(), CoordinatorError> {
-        record_file::store(vfs, &data_dir.join(FILE_NAME), self)
+        let path = data_dir.join(FILE_NAME);
+        if self.left_groups.is_empty() {
+            record_file::store(vfs, &path, self)
+        } else {
+            record_file::store(vfs, &path, &(self, &self.left_groups))
+        }
     }
 
     pub(super) fn remove(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), CoordinatorError> {
@@ -58,9 +85,10 @@ impl Mark {
         self.is_waiting
     }
 
-    /// Whether the node has yet to decide, or to carry out its plan.
-    pub(crate) fn is_unsettled(&self, recovery: &RecoveryFile) -> bool {
-        self.is_waiting || self.plan.as_ref().is_some_and(|plan| plan.is_due(recovery))
+    /// Whether the node must start without campaigning.
+    pub(crate) fn holds_elections(&self, recovery: &RecoveryFile) -> bool {
+        let has_due_plan = self.plan.as_ref().is_some_and(|plan| plan.is_due(recovery));
+        self.is_waiting || has_due_plan || !self.left_groups.is_empty()
     }
 
     /// The mark without its plan, for a node whose recovery an operator has planned instead.
@@ -100,5 +128,14 @@ mod tests {
         let decided = Mark::load(&vfs, dir).unwrap().unwrap().without_plan();
         decided.store(&vfs, dir).unwrap();
         assert!(proceed_without(&vfs, dir, &missing).is_err());
+
+        let outside = Mark {
+            left_groups: [(1, (Term::new(2), LogIndex::new(3)))].into(),
+            ..Mark::default()
+        };
+        outside.store(&vfs, dir).unwrap();
+        let bytes = vfs.read_file(&dir.join(FILE_NAME), 100).unwrap();
+        assert_eq!(bytes[..bytes.len() - 4], [1, 0, 0, 0, 0, 1, 1, 2, 3]);
+        assert_eq!(Mark::load(&vfs, dir).unwrap(), Some(outside));
     }
 }

@@ -56,6 +56,14 @@ fn a_restored_node_does_not_advise_starting_a_node_that_runs() {
     scene.node(3).contact = Contact::Closed;
     let action = scene.findings().remove(0).action;
     assert!(action.starts_with("Start node-3."), "{action}");
+
+    scene.standing = Standing::Restoring(vec![NodeName::new("later").unwrap()]);
+    let action = scene.findings().remove(0).action;
+    assert!(action.contains("add it to the `seeds`"), "{action}");
+
+    scene.standing = Standing::AwaitingSeeds(vec!["host:9093".to_owned()]);
+    let message = scene.findings().remove(0).message;
+    assert!(message.contains("its seeds host:9093"), "{message}");
 }
 
 #[test]

@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_core_types::{Gather as _, NodeName, PeerIdentity, Reply, RpcError, RpcRequest};
+use rivven_core_types::{
+    Gather as _, NodeName, PeerIdentity, RaftGroupId, Reply, RpcError, RpcRequest,
+};
 
-use super::super::gate::Access;
+use super::super::gate::{Access, Outside};
 use super::super::messages::Report;
 use super::super::record::Condition;
 use super::{Generations, REPORT_ROUNDS};
 use crate::error::CoordinatorError;
 use crate::formation::bootstrapper::Bootstrapper;
+use crate::raft::registry::index_of;
 use crate::sync::lock;
 
 impl Generations {
@@ -34,29 +37,19 @@ impl Generations {
         members.into_iter().map(|member| member.name).gather()
     }
 
-    /// Asks the seeds for members that have joined since the backup, unless a member that the backup
-    /// names can tell.
-    pub(super) async fn search_members(
+    /// Keeps the node out of Raft, and takes its restore one step further.
+    pub(super) async fn settle_restore(
         &self,
         bootstrapper: &Bootstrapper,
         reports: &BTreeMap<NodeName, Report>,
+        round: u32,
     ) {
-        if self.restore.is_waiting() && (reports.is_empty() || self.restore.was_alone()) {
-            let seeds = bootstrapper.ask_seeds().await;
-            for member in seeds.members {
-                self.restore.note_address(&member.name, member.address);
-            }
-            self.restore.note_silent_seeds(seeds.silent);
-        } else {
-            self.restore.note_silent_seeds(Vec::new());
-        }
-    }
-
-    /// Keeps the node out of Raft, and takes its restore one step further.
-    pub(super) async fn settle_restore(&self, reports: &BTreeMap<NodeName, Report>, round: u32) {
         self.gate.lock().set_all(&Access::Closed);
         let mut metadata = reports.values().filter_map(|report| report.groups.first());
         let has_leader = metadata.any(|group| group.leadership.is_some());
+        if self.restore.is_waiting() && !has_leader {
+            self.restore.note_seeds(bootstrapper.ask_seeds().await);
+        }
         let step = async {
             // The node must stay stale if it restarts after the mark has changed.
             if self.restore.is_waiting() && !lock(&self.progress).has_saved_staleness {
@@ -64,7 +57,8 @@ impl Generations {
                 lock(&self.progress).has_saved_staleness = true;
             }
             let compared = reports.keys().cloned().gather();
-            self.restore.step(&compared, has_leader).await
+            let callers = self.gate.lock().refused.clone();
+            self.restore.step(&compared, &callers, has_leader).await
         };
         if let Err(error) = step.await {
             tracing::warn!(%error, "the restore cannot go on");
@@ -75,6 +69,23 @@ impl Generations {
                 self.restore.describe_wait()
             );
         }
+    }
+
+    /// Keeps the node out of the Raft groups that it has left.
+    pub(super) fn guard_left_groups(&self) {
+        let left_groups = self.restore.left_groups();
+        let voters = self.rafts.metadata().status().voters;
+        let votes = voters.iter().any(|voter| voter.name == self.name);
+        self.gate.lock().outside = std::array::from_fn(|index| {
+            // The members of a secondary group are the voters of the metadata group.
+            let may_join = votes || index == index_of(RaftGroupId::METADATA);
+            let outside = if may_join {
+                Outside::Joining
+            } else {
+                Outside::Closed
+            };
+            left_groups.contains_key(&index).then_some(outside)
+        });
     }
 
     /// Records that the stale node has registered its replicas as having lost records.
