@@ -52,12 +52,20 @@ pub(super) fn run(
     files::give_mark_to_owner(data_dir)?;
     let names: Vec<&str> = missing.iter().map(NodeName::as_str).collect();
     let node = identity.node_name.as_str();
+    let mut later = names.clone();
+    later.retain(|name| !others.contains(name));
     console.print(&json!({ "node_id": node, "without": names }), || {
-        format!(
-            "The restore will go on without {}, and exclude them permanently. Start {node} and the \
-             remaining nodes.",
-            names.join(", ")
-        )
+        let without = format!("The restore will go on without {}", names.join(", "));
+        let text = if later.is_empty() {
+            format!("{without}, and exclude them permanently.")
+        } else {
+            format!(
+                "{without}. It may be unable to exclude {}, which the backup does not know. Empty the \
+                 data directory of such a node before it runs again, and remove it from the seeds.",
+                later.join(", ")
+            )
+        };
+        format!("{text} Start {node} and the remaining nodes.")
     });
     Ok(())
 }

@@ -81,7 +81,7 @@ struct Progress {
 pub(crate) struct Seeds {
     /// The other members of this node's cluster among them.
     pub(crate) members: Vec<MemberInfo>,
-    pub(crate) silent: Vec<Address>,
+    pub(crate) silent: Vec<ClusterMember>,
 }
 
 impl Bootstrapper {
@@ -346,9 +346,9 @@ impl Bootstrapper {
     }
 
     pub(crate) async fn ask_seeds(&self) -> Seeds {
-        let mut silent = self.seeds();
-        let replies = self.probe_all(silent.clone()).await;
-        silent.retain(|address| !replies.contains_key(address));
+        let replies = self.probe_all(self.seeds()).await;
+        let is_silent = |seed: &&ClusterMember| !replies.contains_key(&seed.address);
+        let silent = self.peers().filter(is_silent).cloned().collect();
         let of_cluster = self.cluster_id().map(Formation::Member);
         let members = replies
             .into_values()

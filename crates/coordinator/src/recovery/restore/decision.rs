@@ -137,9 +137,7 @@ pub(super) fn decide(own: &Standing, responses: &Responses) -> Decision {
     // The cluster may have grown since the backups, and no member in them can tell.
     let is_unheard = |name: &&NodeName| !responses.standings.contains_key(*name) && !is_named(name);
     let unheard = Vec::from_iter(responses.running.iter().filter(is_unheard).cloned());
-    // A silent seed has no name, so it may be a node that the operator has given up.
-    let awaits_seed = responses.has_silent_seed && all().all(|s| s.missing.is_empty());
-    if responses.is_listening || awaits_seed || !unheard.is_empty() {
+    if responses.is_listening || responses.has_silent_seed || !unheard.is_empty() {
         return Decision::Wait(unheard);
     }
     let survivors = || needed.iter().filter_map(|member| standing_of(member));
@@ -290,7 +288,7 @@ mod tests {
             ..own.clone()
         };
         let recovers = |decision| matches!(decision, Decision::Recover(_));
-        assert!(recovers(decide(&proceeding, &responses)));
+        assert_eq!(decide(&proceeding, &responses), waits_for(&[]));
         responses.has_silent_seed = false;
         assert!(recovers(decide(&own, &responses)));
 

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::decision::{Decision, Node, Plan, Responses, Standing, decide};
 use super::mark::{LeftGroups, Mark};
+use crate::config::ClusterMember;
 use crate::context::NodeContext;
 use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
@@ -153,10 +154,16 @@ impl Restore {
 
     pub(crate) fn note_seeds(&self, seeds: Seeds) {
         let state = self.state.current();
-        // The metadata tells whether such a node is still needed.
-        let is_known = |seed: &Address| state.brokers().any(|b| b.info.cluster_addr == *seed);
+        let missing = self.mark().unwrap_or_default().missing;
+        // The metadata or the operator tells whether such a node is still needed.
+        let is_known = |seed: &ClusterMember| match &seed.name {
+            Some(name) => state.broker_by_name(name).is_some() || missing.contains(name),
+            None => state
+                .brokers()
+                .any(|it| it.info.cluster_addr == seed.address),
+        };
         let silent = seeds.silent.into_iter().filter(|seed| !is_known(seed));
-        lock(&self.progress).silent_seeds = silent.collect();
+        lock(&self.progress).silent_seeds = silent.map(|seed| seed.address).collect();
         lock(&self.progress).running_seeds = seeds.members.iter().map(|m| m.name.clone()).gather();
         for member in seeds.members {
             self.note_address(&member.name, member.address);
