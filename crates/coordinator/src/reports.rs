@@ -222,7 +222,7 @@ pub struct ClusterReport {
     pub joining: Option<Vec<String>>,
     /// The nodes for which this node waits, because it was restored from a backup.
     pub awaited_by_restore: Vec<NodeName>,
-    /// The seeds for which it waits once those nodes have responded.
+    /// The seeds for which it waits, because they may be nodes that its backup lacks.
     pub seeds_awaited_by_restore: Vec<Address>,
     /// This node and its peers. Until it has joined, its peers are the configured members.
     pub nodes: Vec<PeerReport>,

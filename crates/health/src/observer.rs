@@ -92,14 +92,13 @@ impl Observer {
         let standing = match report.joining {
             Some(reasons) => Standing::Joining(reasons),
             None if report.is_current => Standing::Current,
-            None if !report.awaited_by_restore.is_empty() => {
-                Standing::Restoring(report.awaited_by_restore)
-            }
-            None if report.seeds_awaited_by_restore.is_empty() => Standing::NoQuorum,
-            None => {
+            // Restored nodes that wait for seeds also wait for each other, so the seeds come first.
+            None if !report.seeds_awaited_by_restore.is_empty() => {
                 let seeds = report.seeds_awaited_by_restore.iter();
                 Standing::AwaitingSeeds(seeds.map(ToString::to_string).collect())
             }
+            None if report.awaited_by_restore.is_empty() => Standing::NoQuorum,
+            None => Standing::Restoring(report.awaited_by_restore),
         };
         let stale = standing.stale_reason().map(|reason| Staleness {
             reason: reason.to_owned(),

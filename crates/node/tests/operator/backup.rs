@@ -172,6 +172,47 @@ async fn a_restore_waits_for_a_node_without_a_backup_until_an_operator_names_it(
     cluster.check_no_panic().unwrap();
 }
 
+#[tokio::test]
+async fn a_seed_that_only_one_restored_node_lists_holds_up_all_of_them() {
+    let options = ClusterOptions::with_long_timeouts();
+    let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let topics = Topics::of(&cluster);
+    topics.text("create orders -p 3");
+    topics.feed("produce orders -K :", &lines("kept"));
+    let expected = topics.records("orders");
+    let store = tempfile::tempdir().unwrap();
+    for index in 0..3 {
+        cluster.kill(index).unwrap();
+        let place = store.path().join(index.to_string());
+        let config = cluster.node(index).config_path();
+        success(backup("create", &place, ("--config", &config)));
+        cluster.wipe(index).unwrap();
+        success(backup("restore", &place, ("--config", &config)));
+    }
+    let config = cluster.node(0).config_path();
+    let original = fs::read_to_string(&config).unwrap();
+    let seed = Ports::free().unwrap().cluster;
+    let later =
+        format!("  initial_members:\n    - {{ node_id: node-4, cluster_addr: \"{seed}\" }}\n");
+    fs::write(&config, original.replace("  initial_members:\n", &later)).unwrap();
+    (0..3).for_each(|index| cluster.spawn(index).unwrap());
+
+    // The others would go on after they have listened for 5 s.
+    let mut status = Command::new(NODE);
+    status.args(["status", "--wait", "--timeout", "15s", "--config"]);
+    let waited = run(status.arg(&config), b"");
+    let shown = String::from_utf8([waited.stdout, waited.stderr].concat()).unwrap();
+    assert_eq!(waited.status.code(), Some(1), "{shown}");
+    assert!(shown.contains(&format!("its seeds {seed}")), "{shown}");
+
+    cluster.kill(0).unwrap();
+    fs::write(&config, original).unwrap();
+    cluster.spawn(0).unwrap();
+    let kafka = KafkaClient::new(cluster.bootstrap());
+    kafka.led_topic("orders", LIMIT).await.unwrap();
+    assert_eq!(topics.records("orders"), expected);
+}
+
 /// Tries the commands on the stopped cluster, in directories of its own.
 fn refuse_what_would_lose_data(cluster: &ProcessCluster, backups: &[PathBuf]) {
     let scratch = tempfile::tempdir().unwrap();

@@ -54,6 +54,7 @@ struct Progress {
     running_seeds: BTreeSet<NodeName>,
     /// The seeds that did not respond to that probe, and that the metadata does not know.
     silent_seeds: Vec<Address>,
+    has_probed_seeds: bool,
     /// Whether the node has decided to catch up, and has not done so yet. The stored mark still
     /// waits meanwhile, so the node decides again after a restart.
     is_catching_up: bool,
@@ -163,14 +164,24 @@ impl Restore {
                 .any(|it| it.info.cluster_addr == seed.address),
         };
         let silent = seeds.silent.into_iter().filter(|seed| !is_known(seed));
-        lock(&self.progress).silent_seeds = silent.map(|seed| seed.address).collect();
-        lock(&self.progress).running_seeds = seeds.members.iter().map(|m| m.name.clone()).gather();
+        {
+            let mut progress = lock(&self.progress);
+            progress.silent_seeds = silent.map(|seed| seed.address).collect();
+            progress.running_seeds = seeds.members.iter().map(|m| m.name.clone()).gather();
+            progress.has_probed_seeds = true;
+        }
         for member in seeds.members {
             self.note_address(&member.name, member.address);
         }
     }
 
-    /// The seeds without which this node cannot decide, if it waits for no member.
+    fn waits_for_seeds(&self) -> bool {
+        let is_waiting = self.is_waiting();
+        let progress = lock(&self.progress);
+        is_waiting && !(progress.has_probed_seeds && progress.silent_seeds.is_empty())
+    }
+
+    /// The seeds without which this node cannot decide.
     pub(crate) fn awaited_seeds(&self) -> Vec<Address> {
         lock(&self.progress).silent_seeds.clone()
     }
@@ -201,7 +212,7 @@ impl Restore {
         let names: Vec<&str> = progress.silent.iter().map(NodeName::as_str).collect();
         let seeds = Vec::from_iter(progress.silent_seeds.iter().map(Address::to_string));
         match names.join(",") {
-            names if names.is_empty() && !seeds.is_empty() => format!(
+            _ if !seeds.is_empty() => format!(
                 "it was restored from a backup, and waits for its seeds {}. \
                  Start them, or remove those that no longer exist from its configuration",
                 seeds.join(",")
@@ -338,6 +349,11 @@ impl Restore {
             return Err(RpcError::Refused(text));
         }
         self.learn_from(&theirs);
+        // The others may have different seeds. Without this standing, they cannot plan a recovery.
+        if self.waits_for_seeds() {
+            let text = "the restored node waits for its seeds";
+            return Err(RpcError::Refused(text.to_owned()));
+        }
         // Accept the plan only if this node is not waiting. A waiting node derives the plan
         // itself, after it has compared generations.
         if let Some(plan) = theirs.plan.filter(|plan| own.is_due_for(plan))
