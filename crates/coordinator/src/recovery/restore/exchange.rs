@@ -155,13 +155,22 @@ impl Restore {
 
     pub(crate) fn note_seeds(&self, seeds: Seeds) {
         let state = self.state.current();
-        let missing = self.mark().unwrap_or_default().missing;
+        let mut names = self.mark().unwrap_or_default().missing;
+        let mut addresses = BTreeSet::new();
+        for broker in state.brokers() {
+            names.insert(broker.info.name.clone());
+            addresses.insert(broker.info.cluster_addr.clone());
+        }
+        // Without a leader, the node may not have applied their registrations yet.
+        let status = self.rafts.metadata().status();
+        for member in status.voters.into_iter().chain(status.learners) {
+            names.insert(member.name);
+            addresses.insert(member.address);
+        }
         // The metadata or the operator tells whether such a node is still needed.
         let is_known = |seed: &ClusterMember| match &seed.name {
-            Some(name) => state.broker_by_name(name).is_some() || missing.contains(name),
-            None => state
-                .brokers()
-                .any(|it| it.info.cluster_addr == seed.address),
+            Some(name) => names.contains(name),
+            None => addresses.contains(&seed.address),
         };
         let silent = seeds.silent.into_iter().filter(|seed| !is_known(seed));
         {
