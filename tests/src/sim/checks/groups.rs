@@ -1,7 +1,8 @@
 //! Checks the state of the consumer groups on each node.
 
+use rivven_coordinator::RaftState;
 use rivven_coordinator::consumer_groups::Group;
-use rivven_core_types::PartitionId;
+use rivven_core_types::{PartitionId, Term};
 
 use crate::sim::state::context::{Node, RunContext};
 
@@ -23,16 +24,24 @@ pub(crate) fn check_groups(ctx: &RunContext, node: &Node) {
         let detail = format!("at index {}: {known:016x} and {:016x}", at.0, at.1);
         ctx.violate("equal index, equal groups", detail);
     }
-    if groups.is_coordinator() {
-        state.groups().for_each(|group| check_group(ctx, group));
+    let raft = groups.raft_status();
+    if groups.is_coordinator() && raft.state == RaftState::Leader {
+        for group in state.groups() {
+            check_group(ctx, group, raft.term);
+        }
     }
 }
 
-fn check_group(ctx: &RunContext, group: &Group) {
+fn check_group(ctx: &RunContext, group: &Group, term: Term) {
     let mut history = ctx.history();
     let Some(seen) = history.groups.get_mut(group.id()) else {
         return;
     };
+    // A coordinator that wakes from a pause may apply entries before it learns of its successor.
+    if term < seen.term {
+        return;
+    }
+    seen.term = term;
     let checked = [
         ("a partition has one owner", seen.on_state(group)),
         ("assigned partitions stay assigned", seen.on_target(group)),

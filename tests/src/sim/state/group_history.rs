@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_coordinator::consumer_groups::{Epoch, Group, GroupPhase, MemberId};
-use rivven_core_types::PartitionId;
+use rivven_core_types::{PartitionId, Term};
 
 /// A group as its members have observed it.
 #[derive(Debug, Default)]
@@ -16,6 +16,8 @@ pub(crate) struct GroupHistory {
     acked: BTreeMap<PartitionId, i64>,
     sent: BTreeMap<PartitionId, i64>,
     epoch: Option<Epoch>,
+    /// The Raft term of the latest coordinator whose state was checked.
+    pub(crate) term: Term,
     /// How many partitions the last target covered.
     covered: usize,
 }
