@@ -129,6 +129,20 @@ pub enum CoordinatorError {
         /// The survivor that rejected this node.
         by: NodeName,
     },
+    /// This node was restored from a backup, and its history is not that of a peer. It has taken no
+    /// part in the cluster.
+    #[error(
+        "the backup of {name} and the data of {peer} have different histories, because a restore went back in time \
+         and abandoned one of them. Restore from a backup that was used then or made since, or replace the node. \
+         To return to the abandoned history, restore every node from it"
+    )]
+    #[non_exhaustive]
+    OtherHistory {
+        /// This node.
+        name: NodeName,
+        /// The peer with the other history.
+        peer: NodeName,
+    },
     /// A recovery from a lost quorum was interrupted after it had changed part of the data
     /// directory.
     #[error(

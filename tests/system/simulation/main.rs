@@ -2,6 +2,7 @@
 //! injected interface, and a few random seeds. Simulated seconds cost real milliseconds.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
+mod abandoned_histories;
 mod addresses;
 mod backups;
 mod changed_voters;

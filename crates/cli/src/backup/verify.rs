@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rivven_cluster::coordinator::{lost_quorum, segment_log};
+use rivven_cluster::coordinator::{lost_quorum, restore, segment_log};
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::raft::{Identity, RaftStoreError, offline};
 use rivven_cluster::types::{Gather as _, OsVfs, RaftGroupId, Vfs};
@@ -35,6 +35,8 @@ struct BackupReport {
     summary: Option<Summary>,
     problems: Vec<String>,
     #[serde(skip)]
+    data: PathBuf,
+    #[serde(skip)]
     membership: Membership,
     #[serde(skip)]
     metadata: Arc<ClusterState>,
@@ -60,6 +62,7 @@ pub(super) fn run(backups: &[PathBuf], console: Console) -> Result<(), Failure> 
 fn check(backup: &Path, manifest: Result<Manifest, String>) -> Result<BackupReport, Failure> {
     let mut report = BackupReport {
         path: backup.display().to_string(),
+        data: backup.join(DATA),
         ..BackupReport::default()
     };
     let manifest = match manifest {
@@ -161,6 +164,22 @@ fn check_logs(data: &Path) -> Vec<String> {
     }
 }
 
+/// Describes two backups of one cluster that a restore would refuse together.
+fn check_histories(backups: &[&BackupReport]) -> Option<String> {
+    let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
+    let data_dirs = Vec::from_iter(backups.iter().map(|backup| backup.data.as_path()));
+    match restore::find_different_histories(&vfs, &data_dirs) {
+        Ok(found) => found.map(|(first, second)| {
+            format!(
+                "{} and {} have different histories, because a restore went back in time and abandoned one of them; \
+                 back up all nodes again",
+                backups[first].path, backups[second].path
+            )
+        }),
+        Err(error) => Some(error.to_string()),
+    }
+}
+
 /// Checks that several backups come from one cluster and cover each of its nodes once and all its partitions.
 fn combine(backups: Vec<BackupReport>) -> Report {
     let intact = || backups.iter().filter(|b| b.problems.is_empty());
@@ -181,6 +200,9 @@ fn combine(backups: Vec<BackupReport>) -> Report {
         }
     }
     if backups.len() > 1 {
+        if problems.is_empty() {
+            problems.extend(check_histories(&Vec::from_iter(intact())));
+        }
         let lacks = |node| format!("there is no intact backup of {node}");
         problems.extend(missing.iter().map(lacks));
     }

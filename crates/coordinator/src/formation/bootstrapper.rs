@@ -480,9 +480,11 @@ impl Bootstrapper {
         Ok(())
     }
 
-    /// Handles `BOOTSTRAP_PROBE`.
-    pub(crate) fn handle_probe(&self, peer: &PeerIdentity) -> Reply {
+    /// Handles `BOOTSTRAP_PROBE`. `is_restored` holds while a restored node has not decided how it goes on.
+    pub(crate) fn handle_probe(&self, peer: &PeerIdentity, is_restored: bool) -> Reply {
         let known = known_as(&self.state.current(), &self.own, &peer.name);
+        // The backup may be of an abandoned history, whose removals do not hold.
+        let known = known.filter(|known| !(is_restored && known.removed));
         let reply = ProbeReply {
             node: self.own.clone(),
             formation: self.formation(),

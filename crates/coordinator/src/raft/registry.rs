@@ -15,7 +15,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{Gather as _, NodeName, PeerRpc, RaftGroupId, RaftNodeId, StateMachine};
+use rivven_core_types::{
+    Gather as _, LogIndex, NodeName, PeerRpc, RaftGroupId, RaftNodeId, StateMachine, Term,
+};
 use rivven_raft_store::{
     Identity, RaftHandle, RaftNode, RaftNodeConfig, RaftNodeOptions, RaftState, RaftStatus,
     RaftStoreError, Voter,
@@ -129,6 +131,11 @@ impl RaftGroups {
 
     pub(crate) fn iter(&self) -> std::slice::Iter<'_, RaftHandle> {
         self.0.iter()
+    }
+
+    /// The last entry of each group's log. That of a group that does not run is `None`.
+    pub(crate) fn log_ends(&self) -> Vec<Option<(Term, LogIndex)>> {
+        self.iter().map(RaftHandle::last_log_id).collect()
     }
 
     /// All groups but the metadata group.

@@ -8,6 +8,7 @@ use rivven_core_types::{PeerIdentity, RaftNodeId, RpcError, Vfs};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use super::forks::ForkFile;
 use super::record_file;
 use crate::error::CoordinatorError;
 use crate::sync::lock;
@@ -71,6 +72,7 @@ pub(crate) struct RecoveryFile {
     /// Held while the file is written.
     writing: Mutex<()>,
     begun: Notify,
+    forks: ForkFile,
 }
 
 impl RecoveryFile {
@@ -80,12 +82,17 @@ impl RecoveryFile {
             return Err(CoordinatorError::RecoveryInterrupted);
         }
         Ok(Self {
+            forks: ForkFile::load(Arc::clone(&vfs), data_dir)?,
             vfs,
             data_dir: data_dir.to_owned(),
             record: Mutex::new(record),
             writing: Mutex::default(),
             begun: Notify::new(),
         })
+    }
+
+    pub(crate) const fn forks(&self) -> &ForkFile {
+        &self.forks
     }
 
     pub(crate) fn cohort(&self) -> Cohort {

@@ -17,12 +17,16 @@ mod exchange;
 mod mark;
 
 use std::path::Path;
+use std::sync::Arc;
 
 use rivven_core_types::{Gather as _, NodeName, Vfs};
+use rivven_raft_store::{Identity, offline};
 
 pub(crate) use self::exchange::Restore;
 pub(crate) use self::mark::{LeftGroups, Mark};
+use super::forks::{ForkFile, History};
 use crate::error::CoordinatorError;
+use crate::raft::registry::{GROUP_COUNT, index_of};
 
 /// Marks the data directory of a stopped node as restored from a backup. Call it after each such
 /// copy, before the node starts. Blocks on disk I/O.
@@ -53,4 +57,34 @@ pub fn proceed_without(
     };
     mark.missing = missing.iter().cloned().gather();
     mark.store(vfs, data_dir)
+}
+
+/// Finds two data directories of one cluster that cannot be restored together, because a restore has
+/// abandoned the history of one. Returns their positions. No node may run on them. Blocks on disk I/O.
+///
+/// # Errors
+/// If a Raft store or the record of the restores cannot be read.
+pub fn find_different_histories(
+    vfs: &Arc<dyn Vfs>,
+    data_dirs: &[&Path],
+) -> Result<Option<(usize, usize)>, CoordinatorError> {
+    let mut earlier: Vec<History> = Vec::new();
+    for (position, data_dir) in data_dirs.iter().enumerate() {
+        let history = read_history(vfs, data_dir)?;
+        if let Some(other) = earlier.iter().position(|it| it.differs_from(&history)) {
+            return Ok(Some((other, position)));
+        }
+        earlier.push(history);
+    }
+    Ok(None)
+}
+
+fn read_history(vfs: &Arc<dyn Vfs>, data_dir: &Path) -> Result<History, CoordinatorError> {
+    let mut ends = vec![None; GROUP_COUNT];
+    for group in Identity::read(vfs, data_dir)?.stores_created {
+        let store = offline::inspect(vfs, data_dir, group)?;
+        let last = store.last.or(store.purged);
+        ends[index_of(group)] = last.map(|last| (last.term, last.index));
+    }
+    Ok(ForkFile::load(Arc::clone(vfs), data_dir)?.history(ends))
 }

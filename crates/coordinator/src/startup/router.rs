@@ -69,7 +69,10 @@ impl Router {
 
     fn route(&self, peer: &PeerIdentity, request: RpcRequest) -> Result<Reply, RpcError> {
         match request.kind {
-            RpcKind::BOOTSTRAP_PROBE => return Ok(self.bootstrapper.handle_probe(peer)),
+            RpcKind::BOOTSTRAP_PROBE => {
+                let is_restored = self.generations.restore().is_waiting();
+                return Ok(self.bootstrapper.handle_probe(peer, is_restored));
+            }
             RpcKind::BOOTSTRAP_COMMIT => return self.bootstrapper.handle_commit(peer, &request),
             _ => {}
         }
@@ -82,7 +85,7 @@ impl Router {
             );
             return Err(RpcError::Refused(text));
         }
-        self.generations.recovery().admit(peer)?;
+        self.generations.admit(peer, &request)?;
         match request.kind {
             RpcKind::REPLICA_FETCH => Ok(self.replicas.handle_fetch(peer, request)),
             RpcKind::PROPOSE => self.proposer.handle_forwarded(peer, &request),

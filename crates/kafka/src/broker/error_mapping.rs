@@ -115,6 +115,7 @@ fn coordinator_error(error: &CoordinatorError, operation: Operation) -> BrokerEr
         | E::Cloned { .. }
         | E::StaleDataDir { .. }
         | E::Excluded { .. }
+        | E::OtherHistory { .. }
         | E::DataDirLost { .. }
         | E::RecoveryInterrupted => internal(error),
         _ => internal(error),

@@ -133,6 +133,53 @@ async fn a_cluster_is_restored_at_new_addresses_from_a_rolling_backup() {
 
 #[tokio::test]
 #[ignore = "runs in cargo xtask soak end-to-end"]
+async fn verify_refuses_a_backup_of_the_history_that_a_restore_has_abandoned() {
+    let options = ClusterOptions::with_long_timeouts();
+    let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let store = tempfile::tempdir().unwrap();
+    let first = back_up_all(&mut cluster, &store.path().join("first"));
+    start_all(&mut cluster).await;
+    Topics::of(&cluster).text("create abandoned -p 3");
+    let abandoned = back_up_all(&mut cluster, &store.path().join("abandoned"));
+    for (index, place) in first.iter().enumerate() {
+        cluster.wipe(index).unwrap();
+        let config = cluster.node(index).config_path();
+        success(backup("restore", place, ("--config", &config)));
+    }
+    start_all(&mut cluster).await;
+    let present = back_up_all(&mut cluster, &store.path().join("present"));
+
+    let mixed = [&present[..1], &abandoned[1..]].concat();
+    assert_fails(&verify(&mixed), 3, "different histories");
+    for set in [present, abandoned] {
+        assert!(success(verify(&set)).contains("Every node"));
+    }
+}
+
+async fn start_all(cluster: &mut ProcessCluster) {
+    for index in 0..3 {
+        cluster.spawn(index).unwrap();
+    }
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+}
+
+/// Kills the three nodes, and backs them up into `folder`.
+fn back_up_all(cluster: &mut ProcessCluster, folder: &Path) -> Vec<PathBuf> {
+    for index in 0..3 {
+        cluster.kill(index).unwrap();
+    }
+    fs::create_dir(folder).unwrap();
+    let back_up = |index: usize| {
+        let place = folder.join(index.to_string());
+        let config = cluster.node(index).config_path();
+        success(backup("create", &place, ("--config", &config)));
+        place
+    };
+    (0..3).map(back_up).collect()
+}
+
+#[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn a_restore_waits_for_a_node_without_a_backup_until_an_operator_names_it() {
     let options = ClusterOptions::with_long_timeouts();
     let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();

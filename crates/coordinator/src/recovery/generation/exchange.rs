@@ -5,6 +5,8 @@
 //! elects the most up-to-date log among them.
 
 mod empty_log;
+mod histories;
+mod responding;
 mod restored;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,13 +15,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Address, Gather as _, Incarnation, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError,
-    RpcRequest, SharedIoExecutor,
+    Address, Gather as _, Incarnation, NodeName, RaftNodeId, RpcError, SharedIoExecutor,
 };
 
 use super::gate::{Access, SharedGate};
 use super::messages::{Announcement, GENERATION, Generation, Report};
-use super::quarantine::{Quarantines, Roles, report_group};
+use super::quarantine::{Quarantines, Roles};
 use super::record::{Condition, RecordFile};
 use crate::context::NodeContext;
 use crate::environment::blocking;
@@ -52,6 +53,8 @@ struct Progress {
     announced: Generation,
     /// A peer that has seen a later generation of this data directory, and that generation.
     contradiction: Option<(NodeName, Generation)>,
+    /// A peer whose history is not that of this node's backup.
+    other_history: Option<NodeName>,
     /// Whether every voter has responded or failed to respond at least once.
     has_asked_all: bool,
     /// Whether the broker has decided which replicas to register as having lost records.
@@ -108,6 +111,7 @@ impl Generations {
                 current: at_start,
             },
             contradiction: None,
+            other_history: None,
             has_asked_all: false,
             is_registering: false,
             has_saved_staleness: false,
@@ -244,6 +248,7 @@ impl Generations {
         let report = call
             .await
             .inspect_err(|error| self.gate.note_failure(peer, error))?;
+        self.compare_histories(peer, report.incarnation, report.history.as_ref())?;
         let mut record = self.file.record();
         record.observe(peer, report.incarnation, report.generation);
         Ok(report)
@@ -258,7 +263,7 @@ impl Generations {
             address: self.address.clone(),
             is_stale: self.is_quarantined(),
             asks_to_advance: false,
-            asks_for_voters: true,
+            history: Some(self.history()),
         };
         let report = match self.announce(peer, &sent).await {
             Ok(report) => report,
@@ -338,6 +343,11 @@ impl Generations {
                     self.restore.locate_silent(responding, round).await;
                 }
             }
+            let other_history = lock(&self.progress).other_history.clone();
+            if let Some(peer) = other_history {
+                let name = self.name.clone();
+                return CoordinatorError::OtherHistory { name, peer };
+            }
             let excluded_by = self.gate.lock().excluded_by.clone();
             if let Some(by) = excluded_by {
                 let name = self.name.clone();
@@ -361,6 +371,7 @@ impl Generations {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             } else if self.gate.lock().is_open() {
                 named.clear();
+                self.save_forks().await;
                 self.restore.end_catch_up().await;
                 self.restore.rejoin_groups().await;
                 self.restore.release_elections().await;
@@ -566,92 +577,13 @@ impl Generations {
     }
 
     fn request_to_advance(&self) -> Announcement {
+        let generation = lock(&self.progress).announced;
         Announcement {
-            generation: lock(&self.progress).announced,
+            generation,
             address: self.address.clone(),
             is_stale: false,
             asks_to_advance: true,
-            asks_for_voters: false,
-        }
-    }
-
-    /// Exposes a clone that starts right after it was copied, and so has the original's latest
-    /// generation. When a peer announces itself as a new process at a new address, this asks the
-    /// process at the old address to advance its generation. If that process still runs, the new
-    /// one is then recognized as an older copy.
-    async fn let_original_advance(&self, peer: &PeerIdentity, sent: &Announcement) {
-        let seen = self.file.record().seen(&peer.name, peer.incarnation);
-        let is_successor = seen.is_some_and(|seen| {
-            seen.process != sent.generation.process && !sent.generation.is_older_copy_than(seen)
-        });
-        let state = self.state.current();
-        let registered = state.broker_by_name(&peer.name);
-        let has_moved = registered.is_some_and(|broker| broker.info.cluster_addr != sent.address);
-        if is_successor && has_moved && !sent.asks_to_advance {
-            let request = self.request_to_advance();
-            // The call fails if the peer has really moved to the new address.
-            drop(
-                tokio::time::timeout(self.original_deadline, self.announce(&peer.name, &request))
-                    .await,
-            );
-        }
-    }
-
-    /// Handles `GENERATION`.
-    pub(crate) fn handle_announcement(
-        self: &Arc<Self>,
-        peer: &PeerIdentity,
-        request: &RpcRequest,
-    ) -> Result<Reply, RpcError> {
-        let sent = GENERATION.read(request)?;
-        let this = Arc::clone(self);
-        let peer = peer.clone();
-        Ok(GENERATION.reply_later(async move { Ok(this.report(&peer, sent).await) }))
-    }
-
-    async fn report(&self, peer: &PeerIdentity, sent: Announcement) -> Report {
-        self.let_original_advance(peer, &sent).await;
-        let (is_new_process, seen) = {
-            let mut record = self.file.record();
-            let is_new = record.observe(&peer.name, peer.incarnation, sent.generation);
-            (is_new, record.seen(&peer.name, peer.incarnation))
-        };
-        // A clone must not take over the original's address.
-        if seen.is_some_and(|seen| seen.process == sent.generation.process) {
-            self.restore.note_address(&peer.name, sent.address);
-        }
-        if sent.asks_to_advance && lock(&self.progress).announced.has_advanced() {
-            self.advance().await;
-        } else if (is_new_process || sent.asks_to_advance)
-            && let Err(error) = self.save().await
-        {
-            tracing::debug!(%error, peer = %peer.name, "cannot store a peer's generation");
-        }
-        // Read the cohort before the Raft groups, because a restore changes the logs first and the
-        // cohort afterwards.
-        let cohort = sent.is_stale.then(|| self.recovery.cohort());
-        let mut groups = Vec::new();
-        if sent.is_stale {
-            let member = RaftNodeId::derive(&peer.name, &peer.incarnation);
-            for raft in self.rafts.iter() {
-                match report_group(raft, member, self.lease, &self.state).await {
-                    Some(group) => groups.push(group),
-                    // A report's position names its group, so the later ones must wait too.
-                    None => break,
-                }
-            }
-        }
-        if !sent.asks_for_voters {
-            for group in &mut groups {
-                group.voters.clear();
-            }
-        }
-        Report {
-            incarnation: self.incarnation,
-            generation: lock(&self.progress).announced,
-            seen,
-            groups,
-            cohort,
+            history: Some(self.history()),
         }
     }
 }

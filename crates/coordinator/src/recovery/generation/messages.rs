@@ -4,6 +4,7 @@ use rivven_core_types::{Address, Bytes, Incarnation, LogIndex, NodeName, RpcKind
 use serde::{Deserialize, Serialize};
 
 use crate::peers::{Codec, Method, decode, encode, frame};
+use crate::recovery::forks::History;
 use crate::recovery::quorum_record::Cohort;
 
 pub(super) const GENERATION: Method<Announcement, Report> =
@@ -11,25 +12,28 @@ pub(super) const GENERATION: Method<Announcement, Report> =
 /// Earlier releases ignore the body of the request.
 const ANNOUNCEMENT: Codec<Announcement> = Codec {
     encode: |sent| {
-        let body: &[u8] = if sent.asks_for_voters { &[1] } else { &[] };
-        frame(encode(sent)?, Bytes::from_static(body))
+        let body = sent.history.as_ref().map(encode).transpose()?;
+        frame(encode(sent)?, body.unwrap_or_default())
     },
     decode: |frame| {
-        Ok(Announcement {
-            asks_for_voters: !frame.body.is_empty(),
-            ..decode(&frame.meta)?
-        })
+        let mut sent: Announcement = decode(&frame.meta)?;
+        if !frame.body.is_empty() {
+            sent.history = Some(decode(&frame.body)?);
+        }
+        Ok(sent)
     },
 };
-/// The body is empty, the cohort, or the cohort and the voters. Trailing bytes are an error, so no
-/// body can be read in two ways.
+/// The body is empty, the cohort, or [`Extended`]. Trailing bytes are an error, so no body can be
+/// read in two ways.
 const REPORT: Codec<Report> = Codec {
     encode: |report| {
         let voters = Vec::from_iter(report.groups.iter().map(|group| &group.voters));
-        let body = match &report.cohort {
-            None => Bytes::new(),
-            Some(cohort) if voters.iter().all(|names| names.is_empty()) => encode(cohort)?,
-            Some(cohort) => encode(&(cohort, voters))?,
+        let body = match (&report.cohort, &report.history) {
+            (None, None) => Bytes::new(),
+            (Some(cohort), None) => encode(cohort)?,
+            (cohort, Some(history)) => {
+                encode(&(cohort.clone().unwrap_or_default(), voters, history))?
+            }
         };
         frame(encode(report)?, body)
     },
@@ -38,17 +42,21 @@ const REPORT: Codec<Report> = Codec {
         if frame.body.is_empty() {
             return Ok(report);
         }
-        let (cohort, voters): (Cohort, Vec<Vec<NodeName>>) = match decode(&frame.body) {
-            Ok(both) => both,
-            Err(_) => (decode(&frame.body)?, Vec::new()),
+        let Ok((cohort, voters, history)) = decode::<Extended>(&frame.body) else {
+            report.cohort = Some(decode(&frame.body)?);
+            return Ok(report);
         };
         report.cohort = Some(cohort);
+        report.history = Some(history);
         for (group, voters) in report.groups.iter_mut().zip(voters) {
             group.voters = voters;
         }
         Ok(report)
     },
 };
+
+/// The body of the response to a request that has a body. The names are each Raft group's voters.
+type Extended = (Cohort, Vec<Vec<NodeName>>, History);
 
 /// One process's view of its generation: a counter in the data directory that only grows, so that
 /// peers can recognize an older copy of the directory.
@@ -87,9 +95,9 @@ pub(crate) struct Announcement {
     /// Asks the receiver to advance its own generation before it responds. Set by a sender that is
     /// about to stop, or that was contacted by another process with the receiver's name.
     pub(super) asks_to_advance: bool,
-    /// Whether the sender can read [`GroupReport::voters`]. Sent in the body of the request.
+    /// Sent in the body of the request, and `None` from an earlier release.
     #[serde(skip)]
-    pub(super) asks_for_voters: bool,
+    pub(super) history: Option<History>,
 }
 
 /// The response to `GENERATION`.
@@ -106,6 +114,9 @@ pub(crate) struct Report {
     /// the body of the response.
     #[serde(skip)]
     pub(super) cohort: Option<Cohort>,
+    /// Set if the request has one, and sent in the body of the response.
+    #[serde(skip)]
+    pub(super) history: Option<History>,
 }
 
 /// The responder's view of one Raft group.
@@ -143,24 +154,24 @@ mod tests {
     };
 
     #[test]
-    fn an_earlier_release_reads_the_request_and_asks_for_no_voters() {
+    fn an_earlier_release_reads_the_request_and_sends_no_history() {
         let sent = Announcement {
             generation: GENERATION_ONE,
             address: "host:1".parse().unwrap(),
             is_stale: true,
             asks_to_advance: false,
-            asks_for_voters: true,
+            history: Some(History::default()),
         };
         let frame = (ANNOUNCEMENT.encode)(&sent).unwrap();
         assert_eq!((ANNOUNCEMENT.decode)(&frame).unwrap(), sent);
 
         let earlier = Codec::<Announcement>::META;
         let frame = (earlier.encode)(&(earlier.decode)(&frame).unwrap()).unwrap();
-        assert!(!(ANNOUNCEMENT.decode)(&frame).unwrap().asks_for_voters);
+        assert_eq!((ANNOUNCEMENT.decode)(&frame).unwrap().history, None);
     }
 
     #[test]
-    fn without_voters_the_body_is_that_of_earlier_releases() {
+    fn without_a_history_the_body_is_that_of_earlier_releases() {
         for voters in [vec![], vec![NodeName::new("a").unwrap()]] {
             let is_extended = !voters.is_empty();
             let report = Report {
@@ -175,6 +186,7 @@ mod tests {
                     voters,
                 }],
                 cohort: Some(Cohort::default()),
+                history: is_extended.then(History::default),
             };
             let frame = (REPORT.encode)(&report).unwrap();
             assert_eq!((REPORT.decode)(&frame).unwrap(), report);

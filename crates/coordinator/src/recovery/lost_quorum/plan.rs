@@ -16,6 +16,7 @@ use rivven_segment_log::PartitionReport;
 use crate::error::CoordinatorError;
 use crate::raft::registry::{GROUPS, index_of};
 use crate::raft::state_watch::StateWatch;
+use crate::recovery::forks::ForkFile;
 use crate::recovery::generation::RecordFile;
 use crate::recovery::quorum_record::{Cohort, Record, Stage};
 use crate::recovery::restore::Mark;
@@ -187,6 +188,9 @@ fn record_around(
     let forced = force()?;
     record.stage = Stage::Forced;
     record.cohort.times_forced = offline::times_forced(forced.term);
+    let forks = ForkFile::load(Arc::clone(vfs), data_dir)?;
+    forks.add_recovery(record.cohort.times_forced);
+    forks.save()?;
     record.store(&**vfs, data_dir)?;
     Ok(forced)
 }

@@ -56,7 +56,7 @@ impl Generations {
                 self.save().await?;
                 lock(&self.progress).has_saved_staleness = true;
             }
-            let compared = reports.keys().cloned().gather();
+            let compared = self.possible_survivors(reports);
             let callers = self.gate.lock().refused.clone();
             self.restore.step(&compared, &callers, has_leader).await
         };

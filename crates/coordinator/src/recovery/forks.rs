@@ -1,0 +1,199 @@
+//! Tells whether two data directories are on one history.
+//!
+//! A restore that goes back in time abandons what came later. The backups of that later time still
+//! look valid, and Raft would take their logs for newer or equal ones. So each recovery leaves a
+//! [`Fork`] in the data directories, and the members copy the forks from each other.
+//!
+//! # Invariants
+//! - A missing fork never makes histories differ, because an earlier release stores none.
+//! - A fork counts only for a directory whose metadata log has reached its era.
+
+mod file;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_core_types::{Gather as _, LogIndex, Term};
+use rivven_raft_store::offline::times_forced;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::file::ForkFile;
+use crate::raft::registry::GROUP_COUNT;
+
+/// A directory keeps this many of the newest forks, so that they fit into a message.
+const MAX_FORKS: usize = 100;
+/// The number of survivors whose processes identify a fork.
+const MAX_PROCESSES: usize = 9;
+/// Stands for the process in a recovery by an operator, whose survivors do not run.
+const OPERATOR: u64 = 0;
+
+/// The last entry of each Raft group's log, in the order of the registry.
+pub(crate) type LogEnds = Vec<Option<(Term, LogIndex)>>;
+/// Forks by the *era* that they begin: how often the metadata group's voters have been replaced.
+type Forks = BTreeMap<u64, Fork>;
+
+/// One recovery from a lost quorum.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Fork {
+    /// The random ids of processes that took part. Two restores from the same backups differ only
+    /// here. Two nodes that plan one restore have both seen the process of the one that began first.
+    processes: BTreeSet<u64>,
+    /// The ends of the logs from which the cluster went on, as far as they are known.
+    cut: LogEnds,
+}
+
+/// What a node that plans a restore knows of one survivor.
+#[derive(Debug, Clone)]
+pub(crate) struct Survivor {
+    pub(crate) process: u64,
+    /// It ends before the first group that does not run.
+    pub(crate) ends: LogEnds,
+}
+
+impl Fork {
+    /// The fork of a restore, and its era. The planning node comes first among the `survivors`.
+    fn of_restore(survivors: &[Survivor]) -> Option<(u64, Self)> {
+        let newest = |group: usize| {
+            let ends = survivors.iter().map(|it| it.ends.get(group).copied());
+            ends.collect::<Option<LogEnds>>()?.into_iter().max()?
+        };
+        let cut: LogEnds = (0..GROUP_COUNT).map(newest).collect();
+        let era = era_of(&cut)? + 1;
+        let processes = survivors.iter().map(|it| it.process);
+        let processes = processes.take(MAX_PROCESSES).gather();
+        Some((era, Self { processes, cut }))
+    }
+
+    /// Whether a log with one of these ends has entries that this fork has abandoned.
+    fn cuts(&self, ends: &LogEnds) -> bool {
+        self.cut.iter().zip(ends).any(|pair| match pair {
+            // A log in a later era has caught up with what followed the fork.
+            (Some(cut), Some(end)) => end > cut && times_forced(end.0) == times_forced(cut.0),
+            _ => false,
+        })
+    }
+}
+
+fn era_of(ends: &LogEnds) -> Option<u64> {
+    let (term, _) = (*ends.first()?)?;
+    Some(times_forced(term))
+}
+
+/// Where a data directory stands among the histories of its cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct History {
+    forks: Forks,
+    ends: LogEnds,
+}
+
+impl History {
+    fn new(mut forks: Forks, ends: LogEnds) -> Self {
+        let own_era = era_of(&ends);
+        forks.retain(|era, _| Some(*era) <= own_era);
+        Self { forks, ends }
+    }
+
+    /// Whether `other` is on a history that one of this directory's forks has left.
+    pub(crate) fn has_left(&self, other: &Self) -> bool {
+        let other_era = era_of(&other.ends);
+        self.forks.iter().any(|(era, fork)| {
+            if other_era < Some(*era) {
+                return fork.cuts(&other.ends);
+            }
+            let theirs = other.forks.get(era);
+            theirs.is_some_and(|theirs| theirs.processes.is_disjoint(&fork.processes))
+        })
+    }
+
+    pub(crate) fn differs_from(&self, other: &Self) -> bool {
+        self.has_left(other) || other.has_left(self)
+    }
+
+    /// The forks of `other` that this directory has gone through without storing them.
+    fn unknown_forks(&self, other: &Self) -> Forks {
+        if self.differs_from(other) {
+            return Forks::new();
+        }
+        let mut forks = Self::new(other.forks.clone(), self.ends.clone()).forks;
+        forks.retain(|era, _| !self.forks.contains_key(era));
+        forks
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ERA: u64 = 1_000_000;
+
+    fn end(term: u64, index: u64) -> (Term, LogIndex) {
+        (Term::new(term), LogIndex::new(index))
+    }
+
+    pub(super) fn ends(metadata: (u64, u64), groups: (u64, u64)) -> LogEnds {
+        Vec::from([metadata, groups].map(|(term, index)| Some(end(term, index))))
+    }
+
+    /// Between them, they have the metadata up to 20 and the groups up to 30.
+    pub(super) fn survivors(processes: [u64; 2]) -> Vec<Survivor> {
+        let logs = [ends((2, 20), (1, 5)), ends((1, 10), (2, 30))];
+        let both = processes.into_iter().zip(logs);
+        Vec::from_iter(both.map(|(process, ends)| Survivor { process, ends }))
+    }
+
+    fn restored(processes: [u64; 2]) -> History {
+        let forks = Fork::of_restore(&survivors(processes));
+        let after = ends((ERA + 3, 25), (ERA + 3, 35));
+        History::new(forks.into_iter().collect(), after)
+    }
+
+    fn without_forks(metadata: (u64, u64), groups: (u64, u64)) -> History {
+        History::new(Forks::new(), ends(metadata, groups))
+    }
+
+    #[test]
+    fn a_restore_abandons_what_its_survivors_lack_in_either_group() {
+        let present = restored([1, 2]);
+        for (metadata, groups, is_abandoned) in [
+            ((1, 3), (1, 3), false),
+            ((2, 20), (2, 30), false),
+            ((2, 21), (2, 30), true),
+            ((2, 20), (2, 31), true),
+            ((3, 15), (1, 3), true),
+            // One group has caught up before the other.
+            ((1, 3), (ERA + 3, 35), false),
+            // An earlier release has taken part.
+            ((ERA + 3, 99), (ERA + 3, 99), false),
+        ] {
+            let other = without_forks(metadata, groups);
+            assert_eq!(other.differs_from(&present), is_abandoned, "{other:?}");
+            assert!(!other.has_left(&present));
+        }
+        assert!(!present.differs_from(&History::default()));
+    }
+
+    #[test]
+    fn two_restores_from_the_same_backups_differ() {
+        assert!(restored([1, 2]).differs_from(&restored([3, 4])));
+        assert!(!restored([1, 2]).differs_from(&restored([3, 2])));
+    }
+
+    #[test]
+    fn a_group_that_one_survivor_has_not_reported_has_no_cut() {
+        let mut survivors = survivors([1, 2]);
+        survivors[1].ends.pop();
+        let (era, fork) = Fork::of_restore(&survivors).unwrap();
+        assert_eq!((era, fork.cut), (1, vec![Some(end(2, 20)), None]));
+        survivors[1].ends.pop();
+        assert_eq!(Fork::of_restore(&survivors), None);
+    }
+
+    #[test]
+    fn a_directory_copies_only_the_forks_that_it_has_gone_through() {
+        let present = restored([1, 2]);
+        let joined_later = without_forks((ERA + 3, 22), (ERA + 3, 32));
+        assert_eq!(joined_later.unknown_forks(&present), present.forks);
+        let behind = without_forks((1, 3), (1, 3));
+        assert_eq!(behind.unknown_forks(&present), Forks::new());
+        assert_eq!(restored([3, 4]).unknown_forks(&present), Forks::new());
+    }
+}

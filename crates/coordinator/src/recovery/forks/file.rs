@@ -1,0 +1,146 @@
+//! The file `FORKS`.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use rivven_core_types::Vfs;
+
+use super::{Fork, Forks, History, LogEnds, MAX_FORKS, OPERATOR, Survivor, era_of};
+use crate::error::CoordinatorError;
+use crate::recovery::record_file;
+use crate::sync::lock;
+
+const FILE_NAME: &str = "FORKS";
+
+struct State {
+    forks: Forks,
+    /// What the file has.
+    stored: Forks,
+}
+
+/// The forks in memory, and their file. `load` and `save` block.
+pub(crate) struct ForkFile {
+    vfs: Arc<dyn Vfs>,
+    path: PathBuf,
+    state: Mutex<State>,
+    /// Held while the file is written.
+    writing: Mutex<()>,
+}
+
+impl ForkFile {
+    /// Reads the file. A corrupt one counts as empty, and the node copies its peers' forks again.
+    pub(crate) fn load(vfs: Arc<dyn Vfs>, data_dir: &Path) -> Result<Self, CoordinatorError> {
+        let path = data_dir.join(FILE_NAME);
+        let stored: Forks = match record_file::load(&*vfs, &path) {
+            Err(CoordinatorError::DataDir(error)) if error.kind() == ErrorKind::InvalidData => {
+                tracing::warn!(%error, "ignoring a corrupt file");
+                Forks::new()
+            }
+            loaded => loaded?.unwrap_or_default(),
+        };
+        let forks = stored.clone();
+        Ok(Self {
+            vfs,
+            path,
+            state: Mutex::new(State { forks, stored }),
+            writing: Mutex::default(),
+        })
+    }
+
+    /// The history of this directory, whose logs have these `ends`.
+    pub(crate) fn history(&self, ends: LogEnds) -> History {
+        History::new(lock(&self.state).forks.clone(), ends)
+    }
+
+    /// Adds the fork of a restore that this node plans. It comes first among the `survivors`.
+    pub(crate) fn add_restore(&self, survivors: &[Survivor]) {
+        self.add(Fork::of_restore(survivors));
+    }
+
+    /// Adds the fork of a recovery by an operator. That may complete a restore that has begun the `era`.
+    pub(crate) fn add_recovery(&self, era: u64) {
+        let forks = &mut lock(&self.state).forks;
+        forks.entry(era).or_default().processes.insert(OPERATOR);
+    }
+
+    /// Copies the forks that only a peer has stored.
+    pub(crate) fn learn(&self, own: &History, peer: &History) {
+        self.add(own.unknown_forks(peer));
+    }
+
+    fn add(&self, added: impl IntoIterator<Item = (u64, Fork)>) {
+        let forks = &mut lock(&self.state).forks;
+        forks.extend(added);
+        while forks.len() > MAX_FORKS {
+            forks.pop_first();
+        }
+    }
+
+    /// Forgets the fork of a restore that was planned and has not happened. No plan may be due.
+    pub(crate) fn forget_unreached(&self, ends: &LogEnds) {
+        // The era is unknown while the metadata group does not run.
+        if let Some(own_era) = era_of(ends) {
+            lock(&self.state).forks.retain(|era, _| *era <= own_era);
+        }
+    }
+
+    pub(crate) fn is_saved(&self) -> bool {
+        let state = lock(&self.state);
+        state.forks == state.stored
+    }
+
+    pub(crate) fn save(&self) -> Result<(), CoordinatorError> {
+        let _writing = lock(&self.writing);
+        let forks = lock(&self.state).forks.clone();
+        record_file::store(&*self.vfs, &self.path, &forks)?;
+        lock(&self.state).stored = forks;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::test_util::MemVfs;
+
+    use super::super::tests::{ends, survivors};
+    use super::*;
+
+    fn load(vfs: &MemVfs) -> ForkFile {
+        let dir = Path::new("/data");
+        vfs.create_dir_all(dir).unwrap();
+        ForkFile::load(Arc::new(vfs.clone()), dir).unwrap()
+    }
+
+    #[test]
+    fn the_format_is_stable_and_a_corrupt_file_counts_as_empty() {
+        let vfs = MemVfs::new();
+        let file = load(&vfs);
+        file.add_restore(&survivors([7, 8]));
+        file.add_recovery(2);
+        assert!(!file.is_saved());
+        file.save().unwrap();
+        assert!(file.is_saved());
+        let bytes = vfs.read_file(&file.path, 100).unwrap();
+        let expected = [1, 2, 1, 2, 7, 8, 2, 1, 2, 20, 1, 2, 30, 2, 1, 0, 0];
+        assert_eq!(bytes[..bytes.len() - 4], expected);
+
+        let count = || load(&vfs).history(ends((2_000_000, 1), (1, 1))).forks.len();
+        assert_eq!(count(), 2);
+        vfs.flip_bit(&file.path, 4, 1).unwrap();
+        assert_eq!(count(), 0);
+    }
+
+    #[test]
+    fn a_planned_restore_counts_only_once_the_log_has_reached_its_era() {
+        let file = load(&MemVfs::new());
+        file.add_restore(&survivors([7, 8]));
+        let before = ends((2, 20), (1, 5));
+        let after = ends((1_000_002, 21), (1, 5));
+        assert!(file.history(before.clone()).forks.is_empty());
+        file.forget_unreached(&vec![None, None]);
+        assert_eq!(file.history(after.clone()).forks.len(), 1);
+        file.forget_unreached(&before);
+        assert!(file.history(after).forks.is_empty());
+    }
+}
