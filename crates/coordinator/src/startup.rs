@@ -54,6 +54,7 @@ use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::{GROUP_COUNT, RaftStores};
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::{GatedRpc, Generations, SharedGate};
+use crate::recovery::restore::Mark;
 use crate::share_service::{self, ShareService};
 use crate::topics::quota::PartitionQuota;
 use crate::transaction_service::TransactionService;
@@ -146,10 +147,8 @@ impl ClusterCoordinator {
             data_dir::adopt_ballast(ballast, &ports).await?;
             let recovery = data_dir::load_recovery(&config, &ports).await?;
             let mark = data_dir::load_restore_mark(&config, &ports).await?;
-            if mark
-                .as_ref()
-                .is_some_and(|mark| mark.holds_elections(&recovery))
-            {
+            let mark_holds = |mark: &Mark| mark.holds_elections(&recovery);
+            if mark.as_ref().is_some_and(mark_holds) || recovery.holds_elections() {
                 raft_stores.hold_elections();
             }
             let incidents = IncidentLog::load(&ports, &config.data_dir).await?;

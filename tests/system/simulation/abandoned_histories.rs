@@ -36,6 +36,15 @@ impl Backups {
         }
     }
 
+    /// Goes back in time with `recover-quorum`.
+    async fn recover(&self, fixture: &mut Fixture, survivors: &[usize]) {
+        self.restore(fixture, survivors).await;
+        recover(fixture, survivors).await;
+        fixture.written = self.written;
+        fixture.wait_led(survivors[0]).await;
+        fixture.pass(5).await;
+    }
+
     async fn go_back(&self, fixture: &mut Fixture) {
         self.restore(fixture, &[0, 1, 2]).await;
         fixture.written = self.written;
@@ -51,6 +60,15 @@ async fn run_ahead(fixture: &mut Fixture) -> Backups {
     fixture.write(5).await;
     fixture.pass(60).await;
     Backups::of(fixture)
+}
+
+/// Stops all nodes, and starts the `survivors` after `recover-quorum`.
+async fn recover(fixture: &mut Fixture, survivors: &[usize]) {
+    fixture.kill_all();
+    for n in survivors {
+        fixture.plan(*n, survivors).apply(true).unwrap();
+        fixture.cluster.boot(*n).await.unwrap();
+    }
 }
 
 async fn assert_refused(fixture: &mut Fixture, nodes: &[usize]) {
@@ -130,11 +148,7 @@ async fn the_backups_of_two_histories_are_not_mixed_but_each_set_can_be_restored
 async fn an_abandoned_backup_expels_no_node() {
     let mut fixture = Fixture::new(3, 3, 2).await;
     let first = Backups::of(&fixture);
-    fixture.kill_all();
-    for n in [1, 2] {
-        fixture.plan(n, &[1, 2]).apply(false).unwrap();
-        fixture.cluster.boot(n).await.unwrap();
-    }
+    recover(&mut fixture, &[1, 2]).await;
     fixture.wait_led(1).await;
     let lost = NodeName::new("node-1").unwrap();
     let removal = fixture.node(1).remove_node(lost, false, LIMIT);
@@ -166,6 +180,74 @@ async fn nodes_that_joined_after_the_restore_know_what_it_has_abandoned() {
     fixture.pass(2).await;
     abandoned.restore(&mut fixture, &[2]).await;
     assert_refused(&mut fixture, &[2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_by_an_operator_abandons_later_backups_too() {
+    for survivors in [&[0][..], &[0, 1]] {
+        let mut fixture = Fixture::new(3, 3, 1).await;
+        fixture.pass(1).await;
+        let first = Backups::of(&fixture);
+        create(&fixture.cluster, "abandoned").await;
+        fixture.pass(1).await;
+        let abandoned = Backups::of(&fixture);
+        fixture.kill_all();
+        first.recover(&mut fixture, survivors).await;
+        let once = Backups::of(&fixture);
+        first.recover(&mut fixture, survivors).await;
+        let twice = Backups::of(&fixture);
+        for n in survivors {
+            assert!(!differ(&twice.disks[*n], &twice.disks[0]));
+            assert!(!differ(&twice.disks[*n], &first.disks[0]));
+            assert!(differ(&twice.disks[*n], &abandoned.disks[0]));
+            assert!(differ(&twice.disks[*n], &once.disks[0]));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_may_be_older_than_the_last_restore_but_not_of_another_history() {
+    for is_restored_twice in [false, true] {
+        let mut fixture = Fixture::new(3, 3, 2).await;
+        let first = Backups::of(&fixture);
+        if is_restored_twice {
+            first.go_back(&mut fixture).await;
+        }
+        let abandoned = run_ahead(&mut fixture).await;
+        first.go_back(&mut fixture).await;
+        create(&fixture.cluster, "present").await;
+        fixture.pass(2).await;
+
+        fixture.kill_all();
+        abandoned.restore(&mut fixture, &[1]).await;
+        recover(&mut fixture, &[0, 1]).await;
+        assert_refused(&mut fixture, &[1]).await;
+
+        fixture.kill_all();
+        first.restore(&mut fixture, &[1]).await;
+        recover(&mut fixture, &[0, 1]).await;
+        fixture.wait_led(0).await;
+        fixture.replace(0, &[2]).await;
+        fixture.assert_nothing_lost().await;
+        assert_topics(&fixture, &["kept", "present"]);
+        let present = Backups::of(&fixture);
+        assert!(!differ(&present.disks[0], &present.disks[1]));
+    }
+}
+
+/// The later backups have no further Raft entry, but remember later generations of the other nodes.
+#[tokio::test(start_paused = true)]
+async fn a_backup_from_an_idle_time_takes_no_node_for_an_older_copy() {
+    let mut fixture = Fixture::new(3, 3, 2).await;
+    fixture.pass(60).await;
+    let first = Backups::of(&fixture);
+    fixture.pass(60).await;
+    let later = Backups::of(&fixture);
+    first.go_back(&mut fixture).await;
+    assert!(!differ(&later.disks[1], &fixture.back_up(0)));
+    later.restore(&mut fixture, &[1, 2]).await;
+    fixture.assert_nothing_lost().await;
+    assert!(fixture.node(0).watch_failure().borrow().is_none());
 }
 
 /// All nodes crash at once, at several moments around their plan.

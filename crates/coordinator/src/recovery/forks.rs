@@ -23,8 +23,8 @@ use crate::raft::registry::GROUP_COUNT;
 const MAX_FORKS: usize = 100;
 /// The number of survivors whose processes identify a fork.
 const MAX_PROCESSES: usize = 9;
-/// Stands for the process in a recovery by an operator, whose survivors do not run.
-const OPERATOR: u64 = 0;
+/// Replacing the voters appends one entry to a log, in a term that is this much higher.
+const TERM_JUMP: u64 = 1_000_000;
 
 /// The last entry of each Raft group's log, in the order of the registry.
 pub(crate) type LogEnds = Vec<Option<(Term, LogIndex)>>;
@@ -32,16 +32,16 @@ pub(crate) type LogEnds = Vec<Option<(Term, LogIndex)>>;
 type Forks = BTreeMap<u64, Fork>;
 
 /// One recovery from a lost quorum.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Fork {
-    /// The random ids of processes that took part. Two restores from the same backups differ only
-    /// here. Two nodes that plan one restore have both seen the process of the one that began first.
+    /// The random ids of processes that took part. Two recoveries from the same backups differ only
+    /// here. Two nodes that make the fork of one recovery have both seen the process that began first.
     processes: BTreeSet<u64>,
     /// The ends of the logs from which the cluster went on, as far as they are known.
     cut: LogEnds,
 }
 
-/// What a node that plans a restore knows of one survivor.
+/// What the node that makes a fork knows of one survivor.
 #[derive(Debug, Clone)]
 pub(crate) struct Survivor {
     pub(crate) process: u64,
@@ -50,8 +50,8 @@ pub(crate) struct Survivor {
 }
 
 impl Fork {
-    /// The fork of a restore, and its era. The planning node comes first among the `survivors`.
-    fn of_restore(survivors: &[Survivor]) -> Option<(u64, Self)> {
+    /// The fork and its era, from the logs before their voters were replaced. This node comes first among the `survivors`.
+    fn new(survivors: &[Survivor]) -> Option<(u64, Self)> {
         let newest = |group: usize| {
             let ends = survivors.iter().map(|it| it.ends.get(group).copied());
             ends.collect::<Option<LogEnds>>()?.into_iter().max()?
@@ -78,6 +78,18 @@ fn era_of(ends: &LogEnds) -> Option<u64> {
     Some(times_forced(term))
 }
 
+/// Where these logs ended before their voters were replaced. For a log that has grown since, the result
+/// is too high, so that a fork abandons less than it should but never more.
+fn before_forcing(ends: &LogEnds) -> LogEnds {
+    let before = |end: &Option<(Term, LogIndex)>| {
+        let (term, index) = (*end)?;
+        let term = term.get().checked_sub(TERM_JUMP)?;
+        let index = index.get().checked_sub(1)?;
+        Some((Term::new(term), LogIndex::new(index)))
+    };
+    ends.iter().map(before).collect()
+}
+
 /// Where a data directory stands among the histories of its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
@@ -92,16 +104,30 @@ impl History {
         Self { forks, ends }
     }
 
-    /// Whether `other` is on a history that one of this directory's forks has left.
-    pub(crate) fn has_left(&self, other: &Self) -> bool {
-        let other_era = era_of(&other.ends);
+    /// This history before the voters were replaced. No leader may have been elected since.
+    pub(crate) fn before_forcing(&self) -> Self {
+        Self::new(self.forks.clone(), before_forcing(&self.ends))
+    }
+
+    /// Whether `other` has gone through a recovery that this directory has not.
+    pub(crate) fn precedes(&self, other: &Self) -> bool {
+        let own_era = era_of(&self.ends);
+        own_era.is_some() && own_era < era_of(&other.ends)
+    }
+
+    /// Whether different recoveries have led the two into the same era.
+    pub(crate) fn is_sibling_of(&self, other: &Self) -> bool {
         self.forks.iter().any(|(era, fork)| {
-            if other_era < Some(*era) {
-                return fork.cuts(&other.ends);
-            }
             let theirs = other.forks.get(era);
             theirs.is_some_and(|theirs| theirs.processes.is_disjoint(&fork.processes))
         })
+    }
+
+    /// Whether `other` is on a history that one of this directory's forks has left.
+    pub(crate) fn has_left(&self, other: &Self) -> bool {
+        let other_era = era_of(&other.ends);
+        let mut later = self.forks.iter().filter(|(era, _)| other_era < Some(**era));
+        self.is_sibling_of(other) || later.any(|(_, fork)| fork.cuts(&other.ends))
     }
 
     pub(crate) fn differs_from(&self, other: &Self) -> bool {
@@ -123,8 +149,6 @@ impl History {
 mod tests {
     use super::*;
 
-    const ERA: u64 = 1_000_000;
-
     fn end(term: u64, index: u64) -> (Term, LogIndex) {
         (Term::new(term), LogIndex::new(index))
     }
@@ -141,8 +165,8 @@ mod tests {
     }
 
     fn restored(processes: [u64; 2]) -> History {
-        let forks = Fork::of_restore(&survivors(processes));
-        let after = ends((ERA + 3, 25), (ERA + 3, 35));
+        let forks = Fork::new(&survivors(processes));
+        let after = ends((TERM_JUMP + 3, 25), (TERM_JUMP + 3, 35));
         History::new(forks.into_iter().collect(), after)
     }
 
@@ -160,15 +184,21 @@ mod tests {
             ((2, 20), (2, 31), true),
             ((3, 15), (1, 3), true),
             // One group has caught up before the other.
-            ((1, 3), (ERA + 3, 35), false),
+            ((1, 3), (TERM_JUMP + 3, 35), false),
             // An earlier release has taken part.
-            ((ERA + 3, 99), (ERA + 3, 99), false),
+            ((TERM_JUMP + 3, 99), (TERM_JUMP + 3, 99), false),
         ] {
             let other = without_forks(metadata, groups);
             assert_eq!(other.differs_from(&present), is_abandoned, "{other:?}");
             assert!(!other.has_left(&present));
         }
         assert!(!present.differs_from(&History::default()));
+    }
+
+    #[test]
+    fn the_jump_is_that_of_the_raft_store() {
+        let eras = [TERM_JUMP - 1, TERM_JUMP].map(|term| times_forced(Term::new(term)));
+        assert_eq!(eras, [0, 1]);
     }
 
     #[test]
@@ -181,16 +211,16 @@ mod tests {
     fn a_group_that_one_survivor_has_not_reported_has_no_cut() {
         let mut survivors = survivors([1, 2]);
         survivors[1].ends.pop();
-        let (era, fork) = Fork::of_restore(&survivors).unwrap();
+        let (era, fork) = Fork::new(&survivors).unwrap();
         assert_eq!((era, fork.cut), (1, vec![Some(end(2, 20)), None]));
         survivors[1].ends.pop();
-        assert_eq!(Fork::of_restore(&survivors), None);
+        assert_eq!(Fork::new(&survivors), None);
     }
 
     #[test]
     fn a_directory_copies_only_the_forks_that_it_has_gone_through() {
         let present = restored([1, 2]);
-        let joined_later = without_forks((ERA + 3, 22), (ERA + 3, 32));
+        let joined_later = without_forks((TERM_JUMP + 3, 22), (TERM_JUMP + 3, 32));
         assert_eq!(joined_later.unknown_forks(&present), present.forks);
         let behind = without_forks((1, 3), (1, 3));
         assert_eq!(behind.unknown_forks(&present), Forks::new());

@@ -148,6 +148,16 @@ impl RecoveryFile {
         Ok(())
     }
 
+    /// Records that the other survivors have gone through more recoveries, and so number this one differently.
+    pub(super) fn renumber(&self, times_forced: u64) -> Result<(), CoordinatorError> {
+        self.update(|record| record.cohort.times_forced = times_forced)
+    }
+
+    /// Whether this node is the only survivor, and must note where its logs end before it elects itself.
+    pub(crate) fn holds_elections(&self) -> bool {
+        self.is_pending() && !self.awaits_survivors()
+    }
+
     /// Waits for the next [`Self::begin`], or returns for an earlier one.
     pub(crate) async fn begun(&self) {
         self.begun.notified().await;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use rivven_core_types::Vfs;
 
-use super::{Fork, Forks, History, LogEnds, MAX_FORKS, OPERATOR, Survivor, era_of};
+use super::{Fork, Forks, History, LogEnds, MAX_FORKS, Survivor, before_forcing, era_of};
 use crate::error::CoordinatorError;
 use crate::recovery::record_file;
 use crate::sync::lock;
@@ -55,13 +55,25 @@ impl ForkFile {
 
     /// Adds the fork of a restore that this node plans. It comes first among the `survivors`.
     pub(crate) fn add_restore(&self, survivors: &[Survivor]) {
-        self.add(Fork::of_restore(survivors));
+        self.add(Fork::new(survivors));
     }
 
-    /// Adds the fork of a recovery by an operator. That may complete a restore that has begun the `era`.
-    pub(crate) fn add_recovery(&self, era: u64) {
-        let forks = &mut lock(&self.state).forks;
-        forks.entry(era).or_default().processes.insert(OPERATOR);
+    /// Adds the fork of a recovery by an operator, unless it is known. The voters of all `survivors`
+    /// are replaced already, and this node comes first.
+    pub(crate) fn add_recovery(&self, mut survivors: Vec<Survivor>) {
+        let own_era = survivors.first().and_then(|own| era_of(&own.ends));
+        for survivor in &mut survivors {
+            survivor.ends = before_forcing(&survivor.ends);
+        }
+        // The peers would not see the fork of an era that this log has not reached, and make a second one.
+        let fork = Fork::new(&survivors).filter(|(era, _)| Some(*era) == own_era);
+        let fork = fork.filter(|(era, _)| !lock(&self.state).forks.contains_key(era));
+        self.add(fork);
+    }
+
+    /// Forgets the fork of an unfinished recovery that another one replaces.
+    pub(crate) fn forget(&self, era: u64) {
+        lock(&self.state).forks.remove(&era);
     }
 
     /// Copies the forks that only a peer has stored.
@@ -117,16 +129,15 @@ mod tests {
         let vfs = MemVfs::new();
         let file = load(&vfs);
         file.add_restore(&survivors([7, 8]));
-        file.add_recovery(2);
         assert!(!file.is_saved());
         file.save().unwrap();
         assert!(file.is_saved());
         let bytes = vfs.read_file(&file.path, 100).unwrap();
-        let expected = [1, 2, 1, 2, 7, 8, 2, 1, 2, 20, 1, 2, 30, 2, 1, 0, 0];
+        let expected = [1, 1, 1, 2, 7, 8, 2, 1, 2, 20, 1, 2, 30];
         assert_eq!(bytes[..bytes.len() - 4], expected);
 
         let count = || load(&vfs).history(ends((2_000_000, 1), (1, 1))).forks.len();
-        assert_eq!(count(), 2);
+        assert_eq!(count(), 1);
         vfs.flip_bit(&file.path, 4, 1).unwrap();
         assert_eq!(count(), 0);
     }

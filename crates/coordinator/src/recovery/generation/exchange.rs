@@ -55,6 +55,8 @@ struct Progress {
     contradiction: Option<(NodeName, Generation)>,
     /// A peer whose history is not that of this node's backup.
     other_history: Option<NodeName>,
+    /// Whether a restored node has dropped the peers' generations that its backup had.
+    has_dropped_generations: bool,
     /// Whether every voter has responded or failed to respond at least once.
     has_asked_all: bool,
     /// Whether the broker has decided which replicas to register as having lost records.
@@ -112,6 +114,7 @@ impl Generations {
             },
             contradiction: None,
             other_history: None,
+            has_dropped_generations: false,
             has_asked_all: false,
             is_registering: false,
             has_saved_staleness: false,
@@ -343,6 +346,7 @@ impl Generations {
                     self.restore.locate_silent(responding, round).await;
                 }
             }
+            self.follow_operator(&survivors, &reports).await;
             let other_history = lock(&self.progress).other_history.clone();
             if let Some(peer) = other_history {
                 let name = self.name.clone();

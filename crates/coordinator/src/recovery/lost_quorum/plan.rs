@@ -188,8 +188,9 @@ fn record_around(
     let forced = force()?;
     record.stage = Stage::Forced;
     record.cohort.times_forced = offline::times_forced(forced.term);
+    // The survivors make the fork when they have met.
     let forks = ForkFile::load(Arc::clone(vfs), data_dir)?;
-    forks.add_recovery(record.cohort.times_forced);
+    forks.forget(record.cohort.times_forced);
     forks.save()?;
     record.store(&**vfs, data_dir)?;
     Ok(forced)

@@ -1,6 +1,6 @@
 //! Compares the node's history with those of its peers, as a step of the exchange of generations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rivven_core_types::{
@@ -33,25 +33,93 @@ impl Generations {
             return Ok(());
         };
         let own = self.history();
-        if !self.restore.is_waiting() {
-            self.recovery.forks().learn(&own, theirs);
-            return Ok(());
-        }
-        // It is no fault of the backup that its history has left an excluded node behind.
-        let differs = if self
+        let is_waiting = self.restore.is_waiting();
+        let is_restored = self.restore.is_restored();
+        let differs = if !is_waiting {
+            // An operator may have made a survivor of a restored node before it met any peer.
+            is_restored && self.recovery.awaits_survivors() && own.is_sibling_of(theirs)
+        } else if self
             .recovery
             .is_lost(RaftNodeId::derive(peer, &incarnation))
         {
+            // It is no fault of the backup that its history has left an excluded node behind.
             theirs.has_left(&own)
         } else {
             own.differs_from(theirs)
         };
-        if !differs {
-            return Ok(());
+        if differs {
+            lock(&self.progress).other_history = Some(peer.clone());
+            let text = format!("{} is restored from another history", self.name);
+            return Err(RpcError::Refused(text));
         }
-        lock(&self.progress).other_history = Some(peer.clone());
-        let text = format!("{} is restored from another history", self.name);
-        Err(RpcError::Refused(text))
+        if is_restored && own.precedes(theirs) {
+            self.drop_generations();
+        }
+        if !is_waiting {
+            self.recovery.forks().learn(&own, theirs);
+        }
+        Ok(())
+    }
+
+    /// Forgets the peers' generations, once. A recovery since the backup may have taken them back in time,
+    /// even if it has abandoned no Raft entry.
+    fn drop_generations(&self) {
+        let was_done = std::mem::replace(&mut lock(&self.progress).has_dropped_generations, true);
+        if !was_done {
+            self.file.record().peers.clear();
+        }
+    }
+
+    /// Adds to a recovery by an operator what only the running survivors can know. Call it before
+    /// they elect a leader. `others` are the other survivors.
+    pub(super) async fn follow_operator(
+        &self,
+        others: &BTreeSet<NodeName>,
+        reports: &BTreeMap<NodeName, Report>,
+    ) {
+        if !self.recovery.is_pending() || self.restore.has_plan() || self.restore.is_unsettled() {
+            return;
+        }
+        if self.restore.is_restored() {
+            self.adopt_number(reports).await;
+        }
+        let agrees = |name: &&NodeName| {
+            let report = reports.get(*name);
+            report.is_some_and(|report| !self.disagrees_on_recovery(name, report))
+        };
+        let mut known = self.possible_survivors(reports);
+        let names = [&self.name].into_iter().chain(others.iter().filter(agrees));
+        let survivors = Vec::from_iter(names.filter_map(|name| known.remove(name)));
+        if survivors.len() == self.recovery.cohort().survivors.len() {
+            self.recovery.forks().add_recovery(survivors);
+            self.save_forks().await;
+        }
+    }
+
+    /// Lets a restored survivor agree with the others if its backup is older than their last recovery.
+    /// That is safe because its logs are older than theirs, whether they are forced or not.
+    async fn adopt_number(&self, reports: &BTreeMap<NodeName, Report>) {
+        let own = self.recovery.cohort();
+        let ahead = reports.iter().find_map(|(peer, report)| {
+            let theirs = report.cohort.as_ref()?;
+            let is_ahead =
+                theirs.survivors == own.survivors && theirs.times_forced > own.times_forced;
+            is_ahead.then_some((peer, theirs.times_forced, report.history.as_ref()))
+        });
+        let Some((peer, number, history)) = ahead else {
+            return;
+        };
+        let backup = self.history().before_forcing();
+        if history.is_some_and(|theirs| theirs.has_left(&backup)) {
+            lock(&self.progress).other_history = Some(peer.clone());
+            return;
+        }
+        let recovery = Arc::clone(&self.recovery);
+        let renumber = move || recovery.renumber(number);
+        let stored = blocking::run(&self.io, "rivven-identity", renumber).await;
+        if let Err(error) = stored.flatten() {
+            tracing::warn!(%error, "the recovery cannot go on");
+        }
     }
 
     /// Rejects a peer that a recovery has excluded. That peer then exits, so a restored node first
@@ -88,7 +156,7 @@ impl Generations {
         peers.chain([(self.name.clone(), own)]).gather()
     }
 
-    /// Stores the forks that this node has copied. Call it while the node takes part in Raft.
+    /// Stores the forks that this node has made or copied. No plan of a restore may be under way.
     pub(super) async fn save_forks(&self) {
         let forks = self.recovery.forks();
         forks.forget_unreached(&self.rafts.log_ends());
