@@ -148,7 +148,8 @@ impl ClusterCoordinator {
             let recovery = data_dir::load_recovery(&config, &ports).await?;
             let mark = data_dir::load_restore_mark(&config, &ports).await?;
             let mark_holds = |mark: &Mark| mark.holds_elections(&recovery);
-            if mark.as_ref().is_some_and(mark_holds) || recovery.holds_elections() {
+            // The only survivor makes its fork before it elects itself.
+            if mark.as_ref().is_some_and(mark_holds) || recovery.is_pending_alone() {
                 raft_stores.hold_elections();
             }
             let incidents = IncidentLog::load(&ports, &config.data_dir).await?;

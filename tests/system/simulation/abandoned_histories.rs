@@ -46,7 +46,8 @@ impl Backups {
     }
 
     async fn go_back(&self, fixture: &mut Fixture) {
-        self.restore(fixture, &[0, 1, 2]).await;
+        let all = Vec::from_iter(0..self.disks.len());
+        self.restore(fixture, &all).await;
         fixture.written = self.written;
         fixture.assert_nothing_lost().await;
     }
@@ -233,6 +234,59 @@ async fn a_survivor_may_be_older_than_the_last_restore_but_not_of_another_histor
         let present = Backups::of(&fixture);
         assert!(!differ(&present.disks[0], &present.disks[1]));
     }
+}
+
+/// The restore replaces the entry that `recover-quorum` has appended, and so begins the same era.
+#[tokio::test(start_paused = true)]
+async fn backups_of_an_unfinished_recovery_begin_a_history_of_their_own() {
+    for nodes in [1, 3] {
+        let mut fixture = Fixture::new(nodes, nodes.into(), 1).await;
+        let all = Vec::from_iter(0..usize::from(nodes));
+        fixture.pass(5).await;
+        fixture.kill_all();
+        for n in &all {
+            fixture.plan(*n, &all).apply(false).unwrap();
+        }
+        let unfinished = Backups::of(&fixture);
+        for n in &all {
+            fixture.cluster.boot(*n).await.unwrap();
+        }
+        fixture.assert_nothing_lost().await;
+        let abandoned = run_ahead(&mut fixture).await;
+        unfinished.go_back(&mut fixture).await;
+        assert!(differ(&fixture.back_up(0), &abandoned.disks[0]), "{nodes}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_node_abandons_even_one_entry() {
+    let mut fixture = Fixture::new(1, 1, 1).await;
+    let first = Backups::of(&fixture);
+    create(&fixture.cluster, "abandoned").await;
+    let abandoned = fixture.back_up(0);
+    first.go_back(&mut fixture).await;
+    assert!(differ(&fixture.back_up(0), &abandoned));
+    assert!(!differ(&fixture.back_up(0), &first.disks[0]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_that_has_missed_the_last_election_takes_part_in_the_next_recovery() {
+    let mut fixture = Fixture::new(3, 3, 1).await;
+    fixture.kill_all();
+    for n in 0..3 {
+        fixture.plan(n, &[0, 1, 2]).apply(false).unwrap();
+    }
+    let before_the_election = fixture.back_up(1);
+    for n in 0..3 {
+        fixture.cluster.boot(n).await.unwrap();
+    }
+    fixture.assert_nothing_lost().await;
+    fixture.kill_all();
+    fixture.cluster.nodes[1].disk = before_the_election;
+    recover(&mut fixture, &[0, 1]).await;
+    fixture.wait_led(0).await;
+    fixture.replace(0, &[2]).await;
+    fixture.assert_nothing_lost().await;
 }
 
 /// The later backups have no further Raft entry, but remember later generations of the other nodes.

@@ -153,8 +153,8 @@ impl RecoveryFile {
         self.update(|record| record.cohort.times_forced = times_forced)
     }
 
-    /// Whether this node is the only survivor, and must note where its logs end before it elects itself.
-    pub(crate) fn holds_elections(&self) -> bool {
+    /// Whether a recovery is pending of which this node is the only survivor.
+    pub(crate) fn is_pending_alone(&self) -> bool {
         self.is_pending() && !self.awaits_survivors()
     }
 

@@ -53,14 +53,14 @@ impl ForkFile {
         History::new(lock(&self.state).forks.clone(), ends)
     }
 
-    /// Adds the fork of a restore that this node plans. It comes first among the `survivors`.
-    pub(crate) fn add_restore(&self, survivors: &[Survivor]) {
+    /// Adds a fork from the logs that the `survivors` had before their voters were replaced.
+    pub(crate) fn add_unforced(&self, survivors: &[Survivor]) {
         self.add(Fork::new(survivors));
     }
 
-    /// Adds the fork of a recovery by an operator, unless it is known. The voters of all `survivors`
-    /// are replaced already, and this node comes first.
-    pub(crate) fn add_recovery(&self, mut survivors: Vec<Survivor>) {
+    /// Adds the fork of a recovery, unless it is known. The voters of all `survivors` are replaced
+    /// already, and this node comes first.
+    pub(crate) fn add_forced(&self, mut survivors: Vec<Survivor>) {
         let own_era = survivors.first().and_then(|own| era_of(&own.ends));
         for survivor in &mut survivors {
             survivor.ends = before_forcing(&survivor.ends);
@@ -89,7 +89,7 @@ impl ForkFile {
         }
     }
 
-    /// Forgets the fork of a restore that was planned and has not happened. No plan may be due.
+    /// Forgets the fork of an era that has not begun, because its recovery has replaced an unfinished one.
     pub(crate) fn forget_unreached(&self, ends: &LogEnds) {
         // The era is unknown while the metadata group does not run.
         if let Some(own_era) = era_of(ends) {
@@ -128,7 +128,7 @@ mod tests {
     fn the_format_is_stable_and_a_corrupt_file_counts_as_empty() {
         let vfs = MemVfs::new();
         let file = load(&vfs);
-        file.add_restore(&survivors([7, 8]));
+        file.add_unforced(&survivors([7, 8]));
         assert!(!file.is_saved());
         file.save().unwrap();
         assert!(file.is_saved());
@@ -143,9 +143,9 @@ mod tests {
     }
 
     #[test]
-    fn a_planned_restore_counts_only_once_the_log_has_reached_its_era() {
+    fn a_fork_counts_only_once_the_log_has_reached_its_era() {
         let file = load(&MemVfs::new());
-        file.add_restore(&survivors([7, 8]));
+        file.add_unforced(&survivors([7, 8]));
         let before = ends((2, 20), (1, 5));
         let after = ends((1_000_002, 21), (1, 5));
         assert!(file.history(before.clone()).forks.is_empty());

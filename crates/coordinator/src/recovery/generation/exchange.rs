@@ -346,7 +346,7 @@ impl Generations {
                     self.restore.locate_silent(responding, round).await;
                 }
             }
-            self.follow_operator(&survivors, &reports).await;
+            self.fork_with_survivors(&survivors, &reports).await;
             let other_history = lock(&self.progress).other_history.clone();
             if let Some(peer) = other_history {
                 let name = self.name.clone();

@@ -100,14 +100,6 @@ pub(super) struct Responses {
     pub(super) is_listening: bool,
 }
 
-impl Responses {
-    /// Whether a responding member has made or adopted `plan` already.
-    pub(super) fn has_plan(&self, plan: &Plan) -> bool {
-        let mut standings = self.standings.values();
-        standings.any(|standing| standing.plan.as_ref() == Some(plan))
-    }
-}
-
 pub(super) fn decide(own: &Standing, responses: &Responses) -> Decision {
     if responses.has_leader {
         return Decision::CatchUp;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Address, Arrange as _, Gather as _, Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind,
-    RpcRequest, SharedIoExecutor, Vfs, limits,
+    Address, Gather as _, Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest,
+    SharedIoExecutor, Vfs, limits,
 };
 use rivven_raft_store::Member;
 use rivven_raft_store::offline::times_forced;
@@ -26,7 +26,6 @@ use crate::formation::bootstrapper::Seeds;
 use crate::peers::{Codec, Method};
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
-use crate::recovery::forks::Survivor;
 use crate::recovery::quorum_record::{Cohort, RecoveryFile};
 use crate::sync::lock;
 
@@ -390,18 +389,18 @@ impl Restore {
         }
     }
 
-    /// Takes an unsettled node one step further. `compared` are the node and the peers that have just
-    /// compared generations with it, and `has_leader` says whether one of them leads with a quorum. `callers`
+    /// Takes an unsettled node one step further. `compared` are the peers that have just compared
+    /// generations with it, and `has_leader` says whether one of them leads with a quorum. `callers`
     /// have sent Raft messages.
     pub(crate) async fn step(
         &self,
-        compared: &BTreeMap<NodeName, Survivor>,
+        compared: &BTreeSet<NodeName>,
         callers: &BTreeSet<NodeName>,
         has_leader: bool,
     ) -> Result<(), CoordinatorError> {
         let decision = match self.due_plan() {
             Some(plan) => Decision::Recover(plan),
-            None => self.poll(compared, callers, has_leader).await?,
+            None => self.poll(compared, callers, has_leader).await,
         };
         let mut mark = self.mark().unwrap_or_default();
         mark.is_waiting = false;
@@ -469,19 +468,17 @@ impl Restore {
 
     async fn poll(
         &self,
-        compared: &BTreeMap<NodeName, Survivor>,
+        compared: &BTreeSet<NodeName>,
         callers: &BTreeSet<NodeName>,
         has_leader: bool,
-    ) -> Result<Decision, CoordinatorError> {
+    ) -> Decision {
         let own = self.standing(true);
-        let mut peers: BTreeSet<NodeName> = compared.keys().cloned().gather();
-        peers.remove(&self.own.name);
-        let answers = join_all(peers.iter().map(|peer| self.ask(peer, &own))).await;
+        let answers = join_all(compared.iter().map(|peer| self.ask(peer, &own))).await;
         let mut responses = Responses {
             has_leader,
             ..Responses::default()
         };
-        for (peer, answer) in peers.iter().cloned().zip(answers) {
+        for (peer, answer) in compared.iter().cloned().zip(answers) {
             match answer {
                 Ok(standing) => {
                     self.learn_from(&standing);
@@ -493,27 +490,11 @@ impl Restore {
         }
         {
             let progress = lock(&self.progress);
-            responses.running = &(&peers | callers) | &progress.running_seeds;
+            responses.running = &(compared | callers) | &progress.running_seeds;
             responses.has_silent_seed = !progress.silent_seeds.is_empty();
         }
         responses.is_listening = Instant::now() < self.listens_until;
-        let decision = decide(&own, &responses);
-        let forks = self.recovery.forks();
-        forks.forget_unreached(&self.rafts.log_ends());
-        if let Decision::Recover(plan) = &decision {
-            // If no peer had the plan, none had changed its logs when it reported them.
-            if !responses.has_plan(plan) {
-                let mut survivors = Vec::from_iter(plan.survivors.iter().map(|it| &it.name));
-                survivors.arrange_by_key(|name| **name != self.own.name);
-                let survivors = survivors.into_iter().filter_map(|name| compared.get(name));
-                forks.add_restore(&Vec::from_iter(survivors.cloned()));
-            }
-            // The fork is durable before the plan, because whoever adopts a plan adds none.
-            let recovery = Arc::clone(&self.recovery);
-            let save = move || recovery.forks().save();
-            blocking::run(&self.io, "rivven-identity", save).await??;
-        }
-        Ok(decision)
+        decide(&own, &responses)
     }
 
     /// Does on the running node what `cluster recover-quorum` does on a stopped one. It can be repeated.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rivven_core_types::{
-    Gather as _, Incarnation, NodeName, PeerIdentity, RaftNodeId, RpcError, RpcKind, RpcRequest,
+    Incarnation, NodeName, PeerIdentity, RaftNodeId, RpcError, RpcKind, RpcRequest,
 };
 use rivven_raft_store::RaftHandle;
 
@@ -70,34 +70,53 @@ impl Generations {
         }
     }
 
-    /// Adds to a recovery by an operator what only the running survivors can know. Call it before
-    /// they elect a leader. `others` are the other survivors.
-    pub(super) async fn follow_operator(
+    /// Makes the fork of a pending recovery once all survivors have reported. Call it before they can
+    /// elect a leader with these `reports`. `others` are the other survivors.
+    pub(super) async fn fork_with_survivors(
         &self,
         others: &BTreeSet<NodeName>,
         reports: &BTreeMap<NodeName, Report>,
     ) {
-        if !self.recovery.is_pending() || self.restore.has_plan() || self.restore.is_unsettled() {
+        if !self.recovery.is_pending() || self.restore.is_unsettled() {
             return;
         }
-        if self.restore.is_restored() {
+        // A plan has one number for all its survivors.
+        if !self.restore.has_plan() {
             self.adopt_number(reports).await;
         }
-        let agrees = |name: &&NodeName| {
-            let report = reports.get(*name);
-            report.is_some_and(|report| !self.disagrees_on_recovery(name, report))
-        };
-        let mut known = self.possible_survivors(reports);
-        let names = [&self.name].into_iter().chain(others.iter().filter(agrees));
-        let survivors = Vec::from_iter(names.filter_map(|name| known.remove(name)));
+        let mut survivors = vec![self.as_survivor()];
+        for (peer, report) in reports {
+            if others.contains(peer) && !self.disagrees_on_recovery(peer, report) {
+                let process = report.generation.process;
+                let ends = report.groups.iter().map(|group| group.last_log).collect();
+                survivors.push(Survivor { process, ends });
+            }
+        }
         if survivors.len() == self.recovery.cohort().survivors.len() {
-            self.recovery.forks().add_recovery(survivors);
+            self.recovery.forks().add_forced(survivors);
             self.save_forks().await;
         }
     }
 
-    /// Lets a restored survivor agree with the others if its backup is older than their last recovery.
-    /// That is safe because its logs are older than theirs, whether they are forced or not.
+    /// Makes the fork if this node has just restored the cluster alone. It has elected itself at once,
+    /// so only `before` tells where its logs ended.
+    pub(super) async fn fork_alone(&self, before: Survivor) {
+        let is_alone = self.recovery.is_pending_alone();
+        if is_alone && self.restore.has_plan() && !self.restore.is_unsettled() {
+            self.recovery.forks().add_unforced(&[before]);
+            self.save_forks().await;
+        }
+    }
+
+    pub(super) fn as_survivor(&self) -> Survivor {
+        let running = (self.rafts.iter()).take_while(|raft| raft.membership().is_ok());
+        let ends = running.map(RaftHandle::last_log_id).collect();
+        let process = lock(&self.progress).announced.process;
+        Survivor { process, ends }
+    }
+
+    /// Lets a survivor agree with the others if it lacks the outcome of their last recovery. It was cut
+    /// off before their election, or its backup is older. That is safe because their logs include its own.
     async fn adopt_number(&self, reports: &BTreeMap<NodeName, Report>) {
         let own = self.recovery.cohort();
         let ahead = reports.iter().find_map(|(peer, report)| {
@@ -110,7 +129,8 @@ impl Generations {
             return;
         };
         let backup = self.history().before_forcing();
-        if history.is_some_and(|theirs| theirs.has_left(&backup)) {
+        let is_abandoned = history.is_some_and(|theirs| theirs.has_left(&backup));
+        if self.restore.is_restored() && is_abandoned {
             lock(&self.progress).other_history = Some(peer.clone());
             return;
         }
@@ -138,25 +158,7 @@ impl Generations {
         admitted
     }
 
-    /// The process and the logs of this node, and of each peer that has reported.
-    pub(super) fn possible_survivors(
-        &self,
-        reports: &BTreeMap<NodeName, Report>,
-    ) -> BTreeMap<NodeName, Survivor> {
-        let running = (self.rafts.iter()).take_while(|raft| raft.membership().is_ok());
-        let own = Survivor {
-            process: lock(&self.progress).announced.process,
-            ends: running.map(RaftHandle::last_log_id).collect(),
-        };
-        let peers = reports.iter().map(|(name, report)| {
-            let process = report.generation.process;
-            let ends = report.groups.iter().map(|group| group.last_log).collect();
-            (name.clone(), Survivor { process, ends })
-        });
-        peers.chain([(self.name.clone(), own)]).gather()
-    }
-
-    /// Stores the forks that this node has made or copied. No plan of a restore may be under way.
+    /// Stores the forks that this node has made or copied.
     pub(super) async fn save_forks(&self) {
         let forks = self.recovery.forks();
         forks.forget_unreached(&self.rafts.log_ends());

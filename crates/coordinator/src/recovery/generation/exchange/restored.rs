@@ -56,11 +56,14 @@ impl Generations {
                 self.save().await?;
                 lock(&self.progress).has_saved_staleness = true;
             }
-            let compared = self.possible_survivors(reports);
+            let compared = reports.keys().cloned().gather();
             let callers = self.gate.lock().refused.clone();
             self.restore.step(&compared, &callers, has_leader).await
         };
-        if let Err(error) = step.await {
+        let before = self.as_survivor();
+        let stepped = step.await;
+        self.fork_alone(before).await;
+        if let Err(error) = stepped {
             tracing::warn!(%error, "the restore cannot go on");
             tokio::time::sleep(super::INTERVAL).await;
         } else if round.is_multiple_of(REPORT_ROUNDS) && self.restore.is_unsettled() {
