@@ -259,14 +259,29 @@ async fn backups_of_an_unfinished_recovery_begin_a_history_of_their_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_node_abandons_even_one_entry() {
+async fn the_only_node_abandons_even_one_entry_wherever_its_restore_crashes() {
     let mut fixture = Fixture::new(1, 1, 1).await;
     let first = Backups::of(&fixture);
     create(&fixture.cluster, "abandoned").await;
     let abandoned = fixture.back_up(0);
-    first.go_back(&mut fixture).await;
-    assert!(differ(&fixture.back_up(0), &abandoned));
-    assert!(!differ(&fixture.back_up(0), &first.disks[0]));
+    for syncs in 1.. {
+        first.restore(&mut fixture, &[0]).await;
+        fixture.pass(4).await;
+        let disk = fixture.cluster.nodes[0].disk.clone();
+        disk.blow_after_syncs(syncs);
+        let has_ended = |cluster: &SimCluster| disk.is_blown() || all_active(cluster);
+        assert!(fixture.cluster.wait(LIMIT, has_ended).await);
+        let has_crashed = disk.is_blown();
+        fixture.cluster.kill(0);
+        fixture.cluster.boot(0).await.unwrap();
+        fixture.written = first.written;
+        fixture.assert_nothing_lost().await;
+        assert!(differ(&fixture.back_up(0), &abandoned), "{syncs}");
+        assert!(!differ(&fixture.back_up(0), &first.disks[0]), "{syncs}");
+        if !has_crashed {
+            break;
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

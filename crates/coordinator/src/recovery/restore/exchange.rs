@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Address, Gather as _, Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest,
-    SharedIoExecutor, Vfs, limits,
+    Address, Entropy, Gather as _, Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind,
+    RpcRequest, SharedIoExecutor, Vfs, limits,
 };
 use rivven_raft_store::Member;
 use rivven_raft_store::offline::times_forced;
@@ -26,6 +26,7 @@ use crate::formation::bootstrapper::Seeds;
 use crate::peers::{Codec, Method};
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
+use crate::recovery::forks::Survivor;
 use crate::recovery::quorum_record::{Cohort, RecoveryFile};
 use crate::sync::lock;
 
@@ -70,6 +71,7 @@ pub(crate) struct Restore {
     network: Arc<dyn ClusterNetwork>,
     call_deadline: Duration,
     listens_until: Instant,
+    entropy: Arc<dyn Entropy>,
     vfs: Arc<dyn Vfs>,
     io: SharedIoExecutor,
     data_dir: PathBuf,
@@ -97,6 +99,7 @@ impl Restore {
             network: Arc::clone(&context.network.rpc),
             call_deadline: context.config.raft.deadline(CALL_DEADLINE),
             listens_until: Instant::now() + context.config.raft.deadline(LISTENING_TIME),
+            entropy: Arc::clone(&context.ports.entropy),
             vfs: Arc::clone(&context.ports.vfs),
             io: Arc::clone(&context.ports.io),
             data_dir: context.config.data_dir.clone(),
@@ -504,6 +507,9 @@ impl Restore {
             self.network
                 .add_peer(other.name.clone(), other.address.clone());
         }
+        if survivors.len() == 1 {
+            self.fork_alone().await?;
+        }
         for raft in self.rafts.iter() {
             // Fail if the Raft core is not running, because the log would then seem empty.
             raft.membership()?;
@@ -524,6 +530,23 @@ impl Restore {
         let recovery = Arc::clone(&self.recovery);
         let begin = move || recovery.begin(cohort, plan.lost, accept_loss);
         blocking::run(&self.io, "rivven-identity", begin).await?
+    }
+
+    /// Stores the fork of the only survivor. Several make theirs when they meet, but one alone elects
+    /// itself as soon as its voters are replaced.
+    async fn fork_alone(&self) -> Result<(), CoordinatorError> {
+        // The log of a Raft core that does not run would seem empty.
+        for raft in self.rafts.iter() {
+            raft.membership()?;
+        }
+        let own = Survivor {
+            process: self.entropy.next_u64(),
+            ends: self.rafts.log_ends(),
+        };
+        self.recovery.forks().add_unforced(&[own]);
+        let recovery = Arc::clone(&self.recovery);
+        let save = move || recovery.forks().save();
+        blocking::run(&self.io, "rivven-identity", save).await?
     }
 
     /// Removes the mark, or all of it that is no longer needed. Call it when this node's partitions

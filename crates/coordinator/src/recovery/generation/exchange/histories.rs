@@ -98,17 +98,7 @@ impl Generations {
         }
     }
 
-    /// Makes the fork if this node has just restored the cluster alone. It has elected itself at once,
-    /// so only `before` tells where its logs ended.
-    pub(super) async fn fork_alone(&self, before: Survivor) {
-        let is_alone = self.recovery.is_pending_alone();
-        if is_alone && self.restore.has_plan() && !self.restore.is_unsettled() {
-            self.recovery.forks().add_unforced(&[before]);
-            self.save_forks().await;
-        }
-    }
-
-    pub(super) fn as_survivor(&self) -> Survivor {
+    fn as_survivor(&self) -> Survivor {
         let running = (self.rafts.iter()).take_while(|raft| raft.membership().is_ok());
         let ends = running.map(RaftHandle::last_log_id).collect();
         let process = lock(&self.progress).announced.process;

@@ -60,10 +60,7 @@ impl Generations {
             let callers = self.gate.lock().refused.clone();
             self.restore.step(&compared, &callers, has_leader).await
         };
-        let before = self.as_survivor();
-        let stepped = step.await;
-        self.fork_alone(before).await;
-        if let Err(error) = stepped {
+        if let Err(error) = step.await {
             tracing::warn!(%error, "the restore cannot go on");
             tokio::time::sleep(super::INTERVAL).await;
         } else if round.is_multiple_of(REPORT_ROUNDS) && self.restore.is_unsettled() {
