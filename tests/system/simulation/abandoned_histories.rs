@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rivven_coordinator::CoordinatorError;
 use rivven_coordinator::restore::find_different_histories;
-use rivven_core_types::test_util::MemVfs;
+use rivven_core_types::test_util::{DiskFault, MemVfs};
 use rivven_core_types::{NodeName, Vfs};
 
 use super::backups::Fixture;
@@ -317,6 +317,25 @@ async fn a_backup_from_an_idle_time_takes_no_node_for_an_older_copy() {
     later.restore(&mut fixture, &[1, 2]).await;
     fixture.assert_nothing_lost().await;
     assert!(fixture.node(0).watch_failure().borrow().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_waits_until_its_fork_is_stored() {
+    let mut fixture = Fixture::new(3, 3, 2).await;
+    let first = Backups::of(&fixture);
+    let abandoned = run_ahead(&mut fixture).await;
+    first.restore(&mut fixture, &[0, 1, 2]).await;
+    for node in &fixture.cluster.nodes {
+        node.disk.inject("FORKS", DiskFault::FailWrite);
+    }
+    let has_leader = |cluster: &SimCluster| cluster.controller().is_some();
+    assert!(!fixture.cluster.wait(LIMIT, has_leader).await);
+    for node in &fixture.cluster.nodes {
+        node.disk.heal();
+    }
+    fixture.written = first.written;
+    fixture.assert_nothing_lost().await;
+    assert!(differ(&fixture.back_up(0), &abandoned.disks[0]));
 }
 
 /// All nodes crash at once, at several moments around their plan.

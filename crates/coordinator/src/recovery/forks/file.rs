@@ -1,6 +1,6 @@
 //! The file `FORKS`.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -105,7 +105,13 @@ impl ForkFile {
     pub(crate) fn save(&self) -> Result<(), CoordinatorError> {
         let _writing = lock(&self.writing);
         let forks = lock(&self.state).forks.clone();
-        record_file::store(&*self.vfs, &self.path, &forks)?;
+        let stored = record_file::store(&*self.vfs, &self.path, &forks);
+        if let Err(CoordinatorError::DataDir(error)) = &stored {
+            let text = format!("cannot write {}: {error}", self.path.display());
+            let named = io::Error::new(error.kind(), text);
+            return Err(CoordinatorError::DataDir(named));
+        }
+        stored?;
         lock(&self.state).stored = forks;
         Ok(())
     }

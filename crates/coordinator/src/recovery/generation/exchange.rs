@@ -346,7 +346,7 @@ impl Generations {
                     self.restore.locate_silent(responding, round).await;
                 }
             }
-            self.fork_with_survivors(&survivors, &reports).await;
+            let forked = self.fork_with_survivors(&survivors, &reports).await;
             let other_history = lock(&self.progress).other_history.clone();
             if let Some(peer) = other_history {
                 let name = self.name.clone();
@@ -367,6 +367,10 @@ impl Generations {
                 if let Err(error) = self.become_stale(witness, seen).await {
                     return error;
                 }
+            } else if let Err(error) = forked {
+                // Without the fork, nobody could recognize the backups that this recovery abandons.
+                tracing::warn!(%error, "the recovery cannot go on");
+                tokio::time::sleep(INTERVAL).await;
             } else if self.restore.is_unsettled() {
                 quarantines = Quarantines::default();
                 named = self.learn_leaders(&reports);
@@ -375,7 +379,10 @@ impl Generations {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             } else if self.gate.lock().is_open() {
                 named.clear();
-                self.save_forks().await;
+                // A peer has the copied forks too, and the next round tries again.
+                if let Err(error) = self.save_forks().await {
+                    tracing::debug!(%error, "cannot store the forks");
+                }
                 self.restore.end_catch_up().await;
                 self.restore.rejoin_groups().await;
                 self.restore.release_elections().await;

@@ -11,6 +11,7 @@ use rivven_raft_store::RaftHandle;
 use super::super::messages::{GENERATION, Report};
 use super::Generations;
 use crate::environment::blocking;
+use crate::error::CoordinatorError;
 use crate::recovery::forks::{History, Survivor};
 use crate::sync::lock;
 
@@ -71,14 +72,14 @@ impl Generations {
     }
 
     /// Makes the fork of a pending recovery once all survivors have reported. Call it before they can
-    /// elect a leader with these `reports`. `others` are the other survivors.
+    /// elect a leader with these `reports`. `others` are the other survivors. Fails if the fork is not durable.
     pub(super) async fn fork_with_survivors(
         &self,
         others: &BTreeSet<NodeName>,
         reports: &BTreeMap<NodeName, Report>,
-    ) {
+    ) -> Result<(), CoordinatorError> {
         if !self.recovery.is_pending() || self.restore.is_unsettled() {
-            return;
+            return Ok(());
         }
         // A plan has one number for all its survivors.
         if !self.restore.has_plan() {
@@ -94,8 +95,9 @@ impl Generations {
         }
         if survivors.len() == self.recovery.cohort().survivors.len() {
             self.recovery.forks().add_forced(survivors);
-            self.save_forks().await;
+            self.save_forks().await?;
         }
+        Ok(())
     }
 
     fn as_survivor(&self) -> Survivor {
@@ -149,20 +151,14 @@ impl Generations {
     }
 
     /// Stores the forks that this node has made or copied.
-    pub(super) async fn save_forks(&self) {
+    pub(super) async fn save_forks(&self) -> Result<(), CoordinatorError> {
         let forks = self.recovery.forks();
         forks.forget_unreached(&self.rafts.log_ends());
         if forks.is_saved() {
-            return;
+            return Ok(());
         }
         let recovery = Arc::clone(&self.recovery);
         let save = move || recovery.forks().save();
-        // The next round tries again.
-        if let Err(error) = blocking::run(&self.io, "rivven-identity", save)
-            .await
-            .flatten()
-        {
-            tracing::debug!(%error, "cannot store the forks");
-        }
+        blocking::run(&self.io, "rivven-identity", save).await?
     }
 }
