@@ -4,4 +4,5 @@ pub(crate) mod context;
 pub(crate) mod group_history;
 pub(crate) mod history;
 pub(crate) mod marks;
+pub(crate) mod recent_copy;
 pub(crate) mod transaction_history;

@@ -11,6 +11,7 @@ use crate::arguments::Arguments;
 pub(crate) struct Totals {
     seeds: u64,
     thin: Vec<u64>,
+    outside_fault_model: Vec<u64>,
     simulated_millis: u64,
     busy: Duration,
     acked: usize,
@@ -32,7 +33,9 @@ pub(crate) struct Totals {
 impl Totals {
     pub(crate) fn add(&mut self, arguments: &Arguments, report: &SwarmReport, wall: Duration) {
         self.seeds += 1;
-        if !arguments.has_scenario() && !report.is_dense() {
+        if report.has_left_fault_model {
+            self.outside_fault_model.push(report.seed);
+        } else if !arguments.has_scenario() && !report.is_dense() {
             self.thin.push(report.seed);
         }
         self.simulated_millis += report.simulated_millis;
@@ -127,6 +130,9 @@ impl Totals {
         );
         if arguments.dense && !self.thin.is_empty() {
             println!("sim: too little happened in these seeds: {:?}", self.thin);
+        }
+        for seed in &self.outside_fault_model {
+            println!("sim: seed {seed} ended early, because its faults left the fault model");
         }
         let missed = self.missed(&arguments.options);
         if arguments.marks && !missed.is_empty() {

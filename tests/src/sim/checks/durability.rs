@@ -48,20 +48,23 @@ pub(crate) fn check_replicas(ctx: &RunContext) {
     let rollback = *ctx.rollback();
     let rolled_back = rollback.and_then(|_| ctx.node_with_lost_data());
     let only = ctx.history().rolled_back;
-    let mut is_behind = false;
-    for copy in known(ctx, &state, &running) {
-        if rolled_back == Some(copy.node) && only.is_none_or(|id| id == copy.record.id) {
-            // It cannot know what it lacks until it meets the other replicas.
-            is_behind |= !copy.has_all;
-        } else if copy.is_electable && !copy.has_all {
-            let record = copy.record;
-            let detail = format!(
-                "{} is committed up to {}, node {} holds it up to {}: {record:?}",
-                ctx.label(record.id),
-                ctx.history().seen(record.id).committed,
-                copy.node + 1,
-                counted_end(record, copy.status),
-            );
+    let incomplete = known(ctx, &state, &running).filter(|copy| !copy.has_all);
+    // A rolled-back replica cannot know what it lacks until it meets the other replicas.
+    let (behind, others): (Vec<_>, Vec<_>) = incomplete.partition(|copy| {
+        rolled_back == Some(copy.node) && only.is_none_or(|id| id == copy.record.id)
+    });
+    for copy in others.iter().filter(|copy| copy.is_electable) {
+        let record = copy.record;
+        let detail = format!(
+            "{} is committed up to {}, node {} holds it up to {}: {record:?}",
+            ctx.label(record.id),
+            ctx.history().seen(record.id).committed,
+            copy.node + 1,
+            counted_end(record, copy.status),
+        );
+        if has_copied_unnoticed_rollback(ctx, copy, &behind) {
+            ctx.leave_fault_model(detail);
+        } else {
             ctx.violate("who is in sync or eligible holds what is committed", detail);
         }
     }
@@ -75,11 +78,26 @@ pub(crate) fn check_replicas(ctx: &RunContext) {
     }
     // Corruption that no read has detected yet does not show in the metadata.
     let is_rollback_pending = rollback == Some(ctx.cluster().nodes[lost].instance);
-    let is_restored = !is_behind && !is_rollback_pending && !is_corrupt(ctx, lost);
+    let is_restored = behind.is_empty() && !is_rollback_pending && !is_corrupt(ctx, lost);
     if is_restored && is_healthy(ctx) && replicated(ctx) {
         ctx.set_node_with_lost_data(None);
         *ctx.rollback() = None;
     }
+}
+
+/// Whether `copy` is a new replica whose leader is among the rolled-back ones in `behind`, in the case
+/// that the fault model excludes: `logs` went back by less than five seconds, and all replicas crashed.
+fn has_copied_unnoticed_rollback(
+    ctx: &RunContext,
+    copy: &Replica<'_>,
+    behind: &[Replica<'_>],
+) -> bool {
+    let partition = copy.record.id;
+    let is_leader =
+        |it: &Replica<'_>| it.record.id == partition && it.status.role == ReplicaRole::Leader;
+    let recent_copy = ctx.history().recent_copy.clone();
+    behind.iter().any(is_leader)
+        && recent_copy.is_some_and(|recent| recent.may_have_spread(ctx, partition, copy.node))
 }
 
 /// Whether node `n` may lose its data. No other node may have lost data since all replicas were

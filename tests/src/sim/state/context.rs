@@ -17,6 +17,8 @@ use crate::sim::world::trace::{Event, Trace};
 
 /// How long a cluster may take to form, and to recover when the faults have ended.
 pub(crate) const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
+/// Stands for the invariant in [`RunContext::leave_fault_model`].
+pub(crate) const LEFT_FAULT_MODEL: &str = "the run has left the fault model";
 /// The maximum number of lines in the story, which is the run's readable event log.
 const MAX_STORY_LINES: usize = 100_000;
 
@@ -196,6 +198,19 @@ impl RunContext {
         let mut violation = self.violation.lock().unpoisoned();
         violation.get_or_insert(Violation {
             invariant,
+            detail,
+            at_millis,
+        });
+    }
+
+    /// Ends the run like a violation, but does not fail it: its faults have combined into a case that
+    /// the fault model excludes, so the other checks no longer apply.
+    pub(crate) fn leave_fault_model(&self, detail: String) {
+        self.log(format!("{LEFT_FAULT_MODEL}: {detail}"));
+        let at_millis = self.millis();
+        let mut violation = self.violation.lock().unpoisoned();
+        violation.get_or_insert(Violation {
+            invariant: LEFT_FAULT_MODEL,
             detail,
             at_millis,
         });

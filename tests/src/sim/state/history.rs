@@ -11,6 +11,7 @@ use rivven_isr::{PartitionStatus, ReplicaRole};
 
 use super::group_history::GroupHistory;
 use super::marks::Mark;
+use super::recent_copy::RecentCopy;
 use super::transaction_history::TransactionHistory;
 use crate::compacted::CompactedLog;
 
@@ -102,6 +103,8 @@ pub(crate) struct History {
     pub(crate) promised: BTreeMap<(usize, PartitionId), (u64, Offset)>,
     /// The partition that the last rollback of logs affects, unless it affects all.
     pub(crate) rolled_back: Option<PartitionId>,
+    /// Set if the node may not notice that rollback.
+    pub(crate) recent_copy: Option<RecentCopy>,
     pub(crate) queue: crate::queue_history::QueueHistory,
     pub(crate) transactions: TransactionHistory,
     pub(crate) groups: BTreeMap<GroupId, GroupHistory>,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rivven_core_types::RpcKind;
 
 use crate::sim::faults::nemesis::ENOUGH_CRASHES;
-use crate::sim::state::context::{RunContext, Violation};
+use crate::sim::state::context::{LEFT_FAULT_MODEL, RunContext, Violation};
 use crate::sim::state::marks::Mark;
 
 /// The minimum activity for a run to be meaningful.
@@ -19,6 +19,8 @@ pub struct SwarmReport {
     pub seed: u64,
     /// The first broken invariant.
     pub violation: Option<Violation>,
+    /// Whether the run ended early, because its faults combined into a case that the fault model excludes.
+    pub has_left_fault_model: bool,
     /// Simulated time in all, in milliseconds.
     pub simulated_millis: u64,
     /// Acknowledged records.
@@ -87,10 +89,15 @@ pub(super) fn report(ctx: &RunContext, seed: u64, recovery_millis: u64) -> Swarm
             ctx.mark(mark);
         }
     }
+    let violation = ctx.violation();
+    let has_left_fault_model = violation
+        .as_ref()
+        .is_some_and(|violation| violation.invariant == LEFT_FAULT_MODEL);
     let history = ctx.history();
     SwarmReport {
         seed,
-        violation: ctx.violation(),
+        violation: violation.filter(|_| !has_left_fault_model),
+        has_left_fault_model,
         simulated_millis: ctx.millis(),
         acked: history.acked(),
         read: history.read(),

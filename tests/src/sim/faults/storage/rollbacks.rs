@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rivven_core_types::{PartitionId, Rng};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::sim::checks::durability::may_lose_data;
 use crate::sim::checks::health::{is_healthy, replicated};
@@ -14,6 +15,7 @@ use crate::sim::faults::lifecycle::{crash, restart_after};
 use crate::sim::faults::operational::up_to;
 use crate::sim::state::context::RunContext;
 use crate::sim::state::marks::Mark;
+use crate::sim::state::recent_copy::RecentCopy;
 use crate::sim::world::cluster::LOGS;
 
 /// How long the fault waits for all replicas to be in sync.
@@ -27,6 +29,7 @@ pub(super) async fn roll_back(
     mut rng: Rng,
 ) {
     let older = ctx.cluster().nodes[n].disk.copy();
+    let copied_at = Instant::now();
     if older.is_damaged(LOGS.as_ref()) {
         return;
     }
@@ -49,7 +52,9 @@ pub(super) async fn roll_back(
     // The order of the stops decides who is left in the ISR.
     rng.shuffle(&mut victims);
     ctx.begin_rollback(n);
+    let recent_copy = RecentCopy::of_age(ctx, copied_at.elapsed());
     ctx.history().rolled_back = only;
+    ctx.history().recent_copy = recent_copy;
     if is_clean {
         let mut stops = JoinSet::new();
         for node in victims.clone() {
