@@ -126,6 +126,51 @@ async fn an_abandoned_backup_is_refused_and_the_advised_one_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_only_present_node_refuses_abandoned_backups_after_damage_to_its_forks() {
+    let mut fixture = Fixture::new(3, 3, 2).await;
+    let first = Backups::of(&fixture);
+    first.go_back(&mut fixture).await;
+    let abandoned = run_ahead(&mut fixture).await;
+    first.go_back(&mut fixture).await;
+    create(&fixture.cluster, "present").await;
+    fixture.pass(2).await;
+
+    fixture.kill_all();
+    let forks = Path::new(DATA).join("FORKS");
+    let disk = &fixture.cluster.nodes[0].disk;
+    disk.flip_bit(&forks, 5, 1).unwrap();
+    fixture.cluster.boot(0).await.unwrap();
+    abandoned.restore(&mut fixture, &[1, 2]).await;
+    assert_refused(&mut fixture, &[1, 2]).await;
+    first.restore(&mut fixture, &[1, 2]).await;
+    fixture.assert_nothing_lost().await;
+    assert_topics(&fixture, &["kept", "present"]);
+}
+
+/// A node that has just joined may crash before it has copied the forks.
+#[tokio::test(start_paused = true)]
+async fn a_node_without_forks_copies_none_from_an_abandoned_backup() {
+    let mut fixture = Fixture::new(3, 3, 2).await;
+    let first = Backups::of(&fixture);
+    first.go_back(&mut fixture).await;
+    let abandoned = Backups::of(&fixture);
+    first.go_back(&mut fixture).await;
+
+    fixture.kill_all();
+    for name in ["FORKS", "FORKS.copy"] {
+        let disk = &fixture.cluster.nodes[0].disk;
+        disk.remove_file(&Path::new(DATA).join(name)).unwrap();
+    }
+    fixture.cluster.boot(0).await.unwrap();
+    abandoned.restore(&mut fixture, &[1]).await;
+    fixture.pass(7).await;
+    fixture.cluster.boot(2).await.unwrap();
+    assert_refused(&mut fixture, &[1]).await;
+    assert!(differ(&fixture.back_up(0), &abandoned.disks[1]));
+    assert!(!differ(&fixture.back_up(0), &fixture.back_up(2)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_backups_of_two_histories_are_not_mixed_but_each_set_can_be_restored() {
     let mut fixture = Fixture::new(3, 3, 2).await;
     let first = Backups::of(&fixture);

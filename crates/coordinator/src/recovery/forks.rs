@@ -95,13 +95,19 @@ fn before_forcing(ends: &LogEnds) -> LogEnds {
 pub(crate) struct History {
     forks: Forks,
     ends: LogEnds,
+    /// Whether the directory is a backup that has yet to be compared with the other nodes.
+    pub(crate) is_unconfirmed: bool,
 }
 
 impl History {
     fn new(mut forks: Forks, ends: LogEnds) -> Self {
         let own_era = era_of(&ends);
         forks.retain(|era, _| Some(*era) <= own_era);
-        Self { forks, ends }
+        Self {
+            forks,
+            ends,
+            is_unconfirmed: false,
+        }
     }
 
     /// This history before the voters were replaced. No leader may have been elected since.
@@ -136,7 +142,7 @@ impl History {
 
     /// The forks of `other` that this directory has gone through without storing them.
     fn unknown_forks(&self, other: &Self) -> Forks {
-        if self.differs_from(other) {
+        if other.is_unconfirmed || self.differs_from(other) {
             return Forks::new();
         }
         let mut forks = Self::new(other.forks.clone(), self.ends.clone()).forks;
@@ -225,5 +231,13 @@ mod tests {
         let behind = without_forks((1, 3), (1, 3));
         assert_eq!(behind.unknown_forks(&present), Forks::new());
         assert_eq!(restored([3, 4]).unknown_forks(&present), Forks::new());
+    }
+
+    #[test]
+    fn the_forks_of_a_backup_are_not_copied() {
+        let mut backup = restored([1, 2]);
+        backup.is_unconfirmed = true;
+        let joined_later = without_forks((TERM_JUMP + 3, 22), (TERM_JUMP + 3, 32));
+        assert_eq!(joined_later.unknown_forks(&backup), Forks::new());
     }
 }

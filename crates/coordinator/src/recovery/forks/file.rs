@@ -1,4 +1,5 @@
-//! The file `FORKS`.
+//! The file `FORKS` and its copy. A node that has lost its forks would take an abandoned backup for
+//! newer data, and its peers may be those very backups. So it cannot rely on them for a repair.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -11,38 +12,59 @@ use crate::error::CoordinatorError;
 use crate::recovery::record_file;
 use crate::sync::lock;
 
-const FILE_NAME: &str = "FORKS";
+/// They are written in this order, so the first one that can be read is the newest.
+const FILE_NAMES: [&str; 2] = ["FORKS", "FORKS.copy"];
 
 struct State {
     forks: Forks,
-    /// What the file has.
-    stored: Forks,
+    /// What both files have. It is `None` if one needs a repair.
+    stored: Option<Forks>,
 }
 
-/// The forks in memory, and their file. `load` and `save` block.
+/// The forks in memory, and their files. `load` and `save` block.
 pub(crate) struct ForkFile {
     vfs: Arc<dyn Vfs>,
-    path: PathBuf,
+    paths: [PathBuf; 2],
     state: Mutex<State>,
-    /// Held while the file is written.
+    /// Held while the files are written.
     writing: Mutex<()>,
 }
 
 impl ForkFile {
-    /// Reads the file. A corrupt one counts as empty, and the node copies its peers' forks again.
+    /// Reads the files. Fails if one is corrupt and the other cannot replace it.
     pub(crate) fn load(vfs: Arc<dyn Vfs>, data_dir: &Path) -> Result<Self, CoordinatorError> {
-        let path = data_dir.join(FILE_NAME);
-        let stored: Forks = match record_file::load(&*vfs, &path) {
-            Err(CoordinatorError::DataDir(error)) if error.kind() == ErrorKind::InvalidData => {
-                tracing::warn!(%error, "ignoring a corrupt file");
-                Forks::new()
+        let paths = FILE_NAMES.map(|name| data_dir.join(name));
+        let mut intact: Vec<Forks> = Vec::new();
+        let mut corruption = None;
+        for path in &paths {
+            match record_file::load(&*vfs, path) {
+                Err(CoordinatorError::DataDir(error)) if error.kind() == ErrorKind::InvalidData => {
+                    corruption.get_or_insert(error);
+                }
+                loaded => intact.extend(loaded?),
             }
-            loaded => loaded?.unwrap_or_default(),
+        }
+        if let Some(error) = corruption {
+            if intact.is_empty() {
+                let text = format!(
+                    "{error}, and it has no intact copy. Copy FORKS from a node that serves clients, \
+                     or from a backup that was made since the last restore or recovery"
+                );
+                let advised = io::Error::new(ErrorKind::InvalidData, text);
+                return Err(CoordinatorError::DataDir(advised));
+            }
+            tracing::warn!(%error, "using the copy of a corrupt file");
+        }
+        let forks = intact.first().cloned().unwrap_or_default();
+        let is_whole = match &intact[..] {
+            [] => true,
+            [first, second] => first == second,
+            _ => false,
         };
-        let forks = stored.clone();
+        let stored = is_whole.then(|| forks.clone());
         Ok(Self {
             vfs,
-            path,
+            paths,
             state: Mutex::new(State { forks, stored }),
             writing: Mutex::default(),
         })
@@ -99,20 +121,22 @@ impl ForkFile {
 
     pub(crate) fn is_saved(&self) -> bool {
         let state = lock(&self.state);
-        state.forks == state.stored
+        state.stored.as_ref() == Some(&state.forks)
     }
 
     pub(crate) fn save(&self) -> Result<(), CoordinatorError> {
         let _writing = lock(&self.writing);
         let forks = lock(&self.state).forks.clone();
-        let stored = record_file::store(&*self.vfs, &self.path, &forks);
-        if let Err(CoordinatorError::DataDir(error)) = &stored {
-            let text = format!("cannot write {}: {error}", self.path.display());
-            let named = io::Error::new(error.kind(), text);
-            return Err(CoordinatorError::DataDir(named));
+        for path in &self.paths {
+            let stored = record_file::store(&*self.vfs, path, &forks);
+            if let Err(CoordinatorError::DataDir(error)) = &stored {
+                let text = format!("cannot write {}: {error}", path.display());
+                let named = io::Error::new(error.kind(), text);
+                return Err(CoordinatorError::DataDir(named));
+            }
+            stored?;
         }
-        stored?;
-        lock(&self.state).stored = forks;
+        lock(&self.state).stored = Some(forks);
         Ok(())
     }
 }
@@ -131,21 +155,60 @@ mod tests {
     }
 
     #[test]
-    fn the_format_is_stable_and_a_corrupt_file_counts_as_empty() {
+    fn the_format_is_stable() {
         let vfs = MemVfs::new();
         let file = load(&vfs);
         file.add_unforced(&survivors([7, 8]));
         assert!(!file.is_saved());
         file.save().unwrap();
         assert!(file.is_saved());
-        let bytes = vfs.read_file(&file.path, 100).unwrap();
-        let expected = [1, 1, 1, 2, 7, 8, 2, 1, 2, 20, 1, 2, 30];
-        assert_eq!(bytes[..bytes.len() - 4], expected);
+        for path in &file.paths {
+            let bytes = vfs.read_file(path, 100).unwrap();
+            let expected = [1, 1, 1, 2, 7, 8, 2, 1, 2, 20, 1, 2, 30];
+            assert_eq!(bytes[..bytes.len() - 4], expected);
+        }
+    }
 
-        let count = || load(&vfs).history(ends((2_000_000, 1), (1, 1))).forks.len();
-        assert_eq!(count(), 1);
-        vfs.flip_bit(&file.path, 4, 1).unwrap();
-        assert_eq!(count(), 0);
+    /// Stores one fork, and returns the paths of the files.
+    fn store_a_fork(vfs: &MemVfs) -> [PathBuf; 2] {
+        let file = load(vfs);
+        file.add_unforced(&survivors([7, 8]));
+        file.save().unwrap();
+        file.paths
+    }
+
+    fn assert_repaired(vfs: &MemVfs) {
+        let file = load(vfs);
+        assert_eq!(file.history(ends((2_000_000, 1), (1, 1))).forks.len(), 1);
+        assert!(!file.is_saved());
+        file.save().unwrap();
+        assert!(load(vfs).is_saved());
+    }
+
+    #[test]
+    fn each_file_replaces_the_other() {
+        let vfs = MemVfs::new();
+        for path in store_a_fork(&vfs) {
+            vfs.flip_bit(&path, 4, 1).unwrap();
+            assert_repaired(&vfs);
+            vfs.remove_file(&path).unwrap();
+            assert_repaired(&vfs);
+        }
+    }
+
+    #[test]
+    fn two_corrupt_files_are_an_error_until_one_is_copied_from_elsewhere() {
+        let vfs = MemVfs::new();
+        let paths = store_a_fork(&vfs);
+        let elsewhere = vfs.read_file(&paths[0], 100).unwrap();
+        for path in &paths {
+            vfs.flip_bit(path, 4, 1).unwrap();
+        }
+        let loaded = ForkFile::load(Arc::new(vfs.clone()), Path::new("/data"));
+        let error = loaded.err().unwrap().to_string();
+        assert!(error.contains("Copy FORKS from a node"), "{error}");
+        vfs.write_file_atomically(&paths[0], &elsewhere).unwrap();
+        assert_repaired(&vfs);
     }
 
     #[test]

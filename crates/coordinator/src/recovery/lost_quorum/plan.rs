@@ -183,13 +183,13 @@ fn record_around(
     mut record: Record,
     force: impl FnOnce() -> Result<LogPosition, CoordinatorError>,
 ) -> Result<LogPosition, CoordinatorError> {
+    let forks = ForkFile::load(Arc::clone(vfs), data_dir)?;
     record.store(&**vfs, data_dir)?;
     take_over_restore(vfs, data_dir)?;
     let forced = force()?;
     record.stage = Stage::Forced;
     record.cohort.times_forced = offline::times_forced(forced.term);
     // The survivors make the fork when they have met.
-    let forks = ForkFile::load(Arc::clone(vfs), data_dir)?;
     forks.forget(record.cohort.times_forced);
     forks.save()?;
     record.store(&**vfs, data_dir)?;

@@ -17,7 +17,9 @@ use crate::sync::lock;
 
 impl Generations {
     pub(super) fn history(&self) -> History {
-        self.recovery.forks().history(self.rafts.log_ends())
+        let mut history = self.recovery.forks().history(self.rafts.log_ends());
+        history.is_unconfirmed = self.restore.is_waiting();
+        history
     }
 
     /// Fails if this node is restored from a backup whose history is not the peer's. Call it before
@@ -34,7 +36,7 @@ impl Generations {
             return Ok(());
         };
         let own = self.history();
-        let is_waiting = self.restore.is_waiting();
+        let is_waiting = own.is_unconfirmed;
         let is_restored = self.restore.is_restored();
         let differs = if !is_waiting {
             // An operator may have made a survivor of a restored node before it met any peer.
