@@ -222,17 +222,16 @@ async fn certificates_are_replaced_twenty_times_under_load_and_no_call_fails() {
     let ((a, fa), (b, fb)) = (secured("a", &ca).await, secured("b", &ca).await);
     a.knows(&b, "b");
     let done = Arc::new(AtomicBool::new(false));
+    let (counter, mut calls) = tokio::sync::watch::channel(0u32);
     let load = {
         let (transport, done) = (a.transport.clone(), Arc::clone(&done));
         tokio::spawn(async move {
-            let mut calls = 0u32;
             while !done.load(Ordering::Relaxed) {
                 use rivven_core_types::PeerRpc as _;
                 let call = transport.call(&name("b"), request(ECHO, Lane::Rpc, b"x"));
                 call.await.unwrap();
-                calls += 1;
+                counter.send_modify(|count| *count += 1);
             }
-            calls
         })
     };
     let rounds = 20;
@@ -249,6 +248,10 @@ async fn certificates_are_replaced_twenty_times_under_load_and_no_call_fails() {
                 node.transport.reload_certificates().unwrap();
             }
             a.call("b", request(ECHO, Lane::Bulk, b"")).await.unwrap();
+            // A step is finished only when the handshakes that began before it have ended.
+            let before = *calls.borrow();
+            let next_call = calls.wait_for(|count| *count > before);
+            within(next_call).await.unwrap();
         }
         ca = next;
         if round == rounds / 2 {
@@ -262,7 +265,7 @@ async fn certificates_are_replaced_twenty_times_under_load_and_no_call_fails() {
         }
     }
     done.store(true, Ordering::Relaxed);
-    assert!(within(load).await.unwrap() > 0);
+    within(load).await.unwrap();
 }
 
 #[tokio::test]
