@@ -84,15 +84,18 @@ fn check(backup: &Path, manifest: Result<Manifest, String>) -> Result<BackupRepo
             report.problems.extend(compared.err());
         }
     }
+    let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
     // An exact copy is still useless if the original was damaged.
     if report.problems.is_empty() {
         if let Err(error) = check_raft(&data, &mut report) {
             report.problems.push(error.to_string());
         }
+        if let Err(error) = restore::check_recovery_files(&vfs, &data) {
+            report.problems.push(error.to_string());
+        }
         report.problems.extend(check_logs(&data));
     }
     if report.problems.is_empty() && report.membership.as_of.is_some() {
-        let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
         match lost_quorum::read_metadata(&vfs, &data) {
             Ok(metadata) => report.metadata = metadata,
             Err(error) => report.problems.push(error.to_string()),

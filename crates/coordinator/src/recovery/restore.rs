@@ -25,6 +25,7 @@ use rivven_raft_store::{Identity, offline};
 pub(crate) use self::exchange::Restore;
 pub(crate) use self::mark::{LeftGroups, Mark};
 use super::forks::{ForkFile, History};
+use super::quorum_record::RecoveryFile;
 use crate::error::CoordinatorError;
 use crate::raft::registry::{GROUP_COUNT, index_of};
 
@@ -57,6 +58,15 @@ pub fn proceed_without(
     };
     mark.missing = missing.iter().cloned().gather();
     mark.store(vfs, data_dir)
+}
+
+/// Checks what a data directory has recorded of its restores and recoveries. No node may run on it.
+/// Blocks on disk I/O.
+///
+/// # Errors
+/// If a node could not start on it, because a file is corrupt or a recovery was interrupted.
+pub fn check_recovery_files(vfs: &Arc<dyn Vfs>, data_dir: &Path) -> Result<(), CoordinatorError> {
+    RecoveryFile::load(Arc::clone(vfs), data_dir).map(drop)
 }
 
 /// Finds two data directories of one cluster that cannot be restored together, because a restore has

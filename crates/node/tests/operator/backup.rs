@@ -36,6 +36,26 @@ fn a_missing_directory_with_a_date_for_its_name_is_not_taken_for_an_id() {
 }
 
 #[tokio::test]
+async fn verify_refuses_a_backup_on_which_no_node_would_start() {
+    let mut cluster = standalone_with("").await;
+    cluster.stop(0, LIMIT).await.unwrap();
+    let config = cluster.node(0).config_path();
+    let verify_new_backup = || {
+        let store = tempfile::tempdir().unwrap();
+        let place = store.path().join("backup");
+        success(backup("create", &place, ("--config", &config)));
+        verify(&[place])
+    };
+    for name in ["RECOVERY", "FORKS"] {
+        let file = cluster.node(0).data_dir().join(name);
+        fs::write(&file, "corrupt").unwrap();
+        assert_fails(&verify_new_backup(), 3, name);
+        fs::remove_file(&file).unwrap();
+        success(verify_new_backup());
+    }
+}
+
+#[tokio::test]
 async fn a_standalone_node_serves_after_a_restore() {
     let mut cluster = standalone_with("").await;
     let (topics, config) = (Topics::of(&cluster), cluster.node(0).config_path());
