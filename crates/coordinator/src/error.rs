@@ -134,7 +134,6 @@ pub enum CoordinatorError {
     #[error(
         "the backup of {name} and the data of {peer} have different histories, because a restore went back in time \
          and abandoned one of them. Restore from a backup that was used then or made since, or replace the node. \
-         A restored survivor of a lost quorum then needs `cluster recover-quorum` again. \
          To return to the abandoned history, restore every node from it"
     )]
     #[non_exhaustive]

@@ -46,9 +46,10 @@ impl ForkFile {
         }
         if let Some(error) = corruption {
             if intact.is_empty() {
+                // Another node's file, or none, would let an abandoned backup pass as present data.
                 let text = format!(
-                    "{error}, and it has no intact copy. Copy FORKS from a node that serves clients, \
-                     or from a backup that was made since the last restore or recovery"
+                    "{error}, and it has no intact copy. Replace the node, or restore it from another backup. \
+                     Only on a standalone node is it safe to delete FORKS and FORKS.copy"
                 );
                 let advised = io::Error::new(ErrorKind::InvalidData, text);
                 return Err(CoordinatorError::DataDir(advised));
@@ -197,18 +198,19 @@ mod tests {
     }
 
     #[test]
-    fn two_corrupt_files_are_an_error_until_one_is_copied_from_elsewhere() {
+    fn two_corrupt_files_are_an_error_until_they_are_deleted() {
         let vfs = MemVfs::new();
         let paths = store_a_fork(&vfs);
-        let elsewhere = vfs.read_file(&paths[0], 100).unwrap();
         for path in &paths {
             vfs.flip_bit(path, 4, 1).unwrap();
         }
         let loaded = ForkFile::load(Arc::new(vfs.clone()), Path::new("/data"));
         let error = loaded.err().unwrap().to_string();
-        assert!(error.contains("Copy FORKS from a node"), "{error}");
-        vfs.write_file_atomically(&paths[0], &elsewhere).unwrap();
-        assert_repaired(&vfs);
+        assert!(error.contains("no intact copy"), "{error}");
+        for path in &paths {
+            vfs.remove_file(path).unwrap();
+        }
+        assert!(load(&vfs).is_saved());
     }
 
     #[test]
