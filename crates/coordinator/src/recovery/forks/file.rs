@@ -49,7 +49,7 @@ impl ForkFile {
                 // Another node's file, or none, would let an abandoned backup pass as present data.
                 let text = format!(
                     "{error}, and it has no intact copy. Replace the node, or restore it from another backup. \
-                     Only on a standalone node is it safe to delete FORKS and FORKS.copy"
+                     On a standalone node or the only survivor of a lost quorum, delete FORKS and FORKS.copy instead"
                 );
                 let advised = io::Error::new(ErrorKind::InvalidData, text);
                 return Err(CoordinatorError::DataDir(advised));
