@@ -90,7 +90,7 @@ fn check(backup: &Path, manifest: Result<Manifest, String>) -> Result<BackupRepo
         if let Err(error) = check_raft(&data, &mut report) {
             report.problems.push(error.to_string());
         }
-        if let Err(error) = restore::check_recovery_files(&vfs, &data) {
+        if let Err(error) = restore::check_node_files(&vfs, &data) {
             report.problems.push(error.to_string());
         }
         report.problems.extend(check_logs(&data));
@@ -158,6 +158,9 @@ fn check_raft(data: &Path, report: &mut BackupReport) -> Result<(), RaftStoreErr
 
 fn check_logs(data: &Path) -> Vec<String> {
     let dir = data.join("logs");
+    if let Err(error) = segment_log::check_format(&OsVfs, &dir) {
+        return vec![error.to_string()];
+    }
     match segment_log::inspect(&OsVfs, &dir, true) {
         Ok(logs) => logs
             .into_iter()

@@ -24,7 +24,9 @@ use rivven_raft_store::{Identity, offline};
 
 pub(crate) use self::exchange::Restore;
 pub(crate) use self::mark::{LeftGroups, Mark};
+use super::boots;
 use super::forks::{ForkFile, History};
+use super::generation::RecordFile;
 use super::quorum_record::RecoveryFile;
 use crate::error::CoordinatorError;
 use crate::raft::registry::{GROUP_COUNT, index_of};
@@ -60,12 +62,15 @@ pub fn proceed_without(
     mark.store(vfs, data_dir)
 }
 
-/// Checks what a data directory has recorded of its restores and recoveries. No node may run on it.
-/// Blocks on disk I/O.
+/// Checks the files of a data directory that a node reads at its start, other than its Raft stores
+/// and its partition logs. No node may run on it. Blocks on disk I/O.
 ///
 /// # Errors
-/// If a node could not start on it, because a file is corrupt or a recovery was interrupted.
-pub fn check_recovery_files(vfs: &Arc<dyn Vfs>, data_dir: &Path) -> Result<(), CoordinatorError> {
+/// If a node could not start on it, because a file is corrupt or from a later release, or because a
+/// recovery was interrupted.
+pub fn check_node_files(vfs: &Arc<dyn Vfs>, data_dir: &Path) -> Result<(), CoordinatorError> {
+    boots::load(&**vfs, data_dir).map_err(CoordinatorError::DataDir)?;
+    RecordFile::load(Arc::clone(vfs), data_dir).map_err(CoordinatorError::DataDir)?;
     RecoveryFile::load(Arc::clone(vfs), data_dir).map(drop)
 }
 

@@ -2,10 +2,8 @@
 //! the generation counters that reveal a restored backup, the records of a restore and of the last
 //! quorum recovery, and the partition logs.
 
-use std::path::Path;
 use std::sync::Arc;
 
-use rivven_core_types::Vfs;
 use rivven_raft_store::Identity;
 use rivven_segment_log::SegmentLogConfig;
 
@@ -17,15 +15,13 @@ use crate::environment::anchored::AnchoredVfs;
 use crate::environment::ballast::BallastVfs;
 use crate::environment::blocking;
 use crate::error::CoordinatorError;
+use crate::recovery::boots;
 use crate::recovery::generation::RecordFile;
 use crate::recovery::quorum_record::RecoveryFile;
 use crate::recovery::restore::Mark;
 
 /// The space that kept records leave for new ones.
 const HEADROOM_ABOVE_RESERVE: u64 = 4 << 30;
-
-/// Maximum size of the boot counter file, in bytes.
-const MAX_BOOT_FILE_BYTES: usize = 64;
 
 pub(super) async fn load_identity(
     config: &CoordinatorConfig,
@@ -94,27 +90,12 @@ pub(super) async fn next_boot_id(
     config: &CoordinatorConfig,
     ports: &CoordinatorPorts,
 ) -> Result<u64, CoordinatorError> {
-    fn count(vfs: &dyn Vfs, path: &Path, seconds: u64) -> std::io::Result<u64> {
-        let last = if vfs.exists(path)? {
-            let bytes = vfs.read_file(path, MAX_BOOT_FILE_BYTES)?;
-            String::from_utf8_lossy(&bytes)
-                .trim()
-                .parse()
-                .map_err(|_| {
-                    let text = format!("{} is corrupt: it must hold one number", path.display());
-                    std::io::Error::new(std::io::ErrorKind::InvalidData, text)
-                })?
-        } else {
-            seconds
-        };
-        let next = last.saturating_add(1);
-        vfs.write_file_atomically(path, format!("{next}\n").as_bytes())?;
-        Ok(next)
-    }
-    let (vfs, path) = (Arc::clone(&ports.vfs), config.data_dir.join("BOOTS"));
+    let (vfs, dir) = (Arc::clone(&ports.vfs), config.data_dir.clone());
     let seconds = u64::try_from(ports.clock.wall().0 / 1000).unwrap_or(0);
     let boot = blocking::run(&ports.io, "rivven-identity", move || {
-        count(vfs.as_ref(), &path, seconds)
+        let last = boots::load(vfs.as_ref(), &dir)?.unwrap_or(seconds);
+        let next = last.saturating_add(1);
+        boots::store(vfs.as_ref(), &dir, next).map(|()| next)
     });
     boot.await?.map_err(CoordinatorError::DataDir)
 }

@@ -46,9 +46,17 @@ async fn verify_refuses_a_backup_on_which_no_node_would_start() {
         success(backup("create", &place, ("--config", &config)));
         verify(&[place])
     };
-    for name in ["RECOVERY", "FORKS"] {
+    let mut other_version = fs::read(cluster.node(0).data_dir().join("STORED-LOGS")).unwrap();
+    other_version[5] ^= 0x40;
+    let corrupt = b"corrupt".as_slice();
+    for (name, content) in [
+        ("RECOVERY", corrupt),
+        ("FORKS", corrupt),
+        ("BOOTS", corrupt),
+        ("STORED-LOGS", &other_version),
+    ] {
         let file = cluster.node(0).data_dir().join(name);
-        fs::write(&file, "corrupt").unwrap();
+        fs::write(&file, content).unwrap();
         assert_fails(&verify_new_backup(), 3, name);
         fs::remove_file(&file).unwrap();
         success(verify_new_backup());

@@ -63,6 +63,16 @@ pub struct PartitionReport {
     pub problem: Option<String>,
 }
 
+/// Checks that this build can open the store in `dir`, which is the same directory as for
+/// [`inspect`]. Changes nothing, and reads none of the logs.
+///
+/// # Errors
+/// [`LogError::Corrupt`] if `STORED-LOGS` has another format version.
+/// [`LogError::Io`] if that file cannot be read.
+pub fn check_format(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
+    StoredLogs::load(vfs, &dir.with_file_name(STORED_LOGS)).map(drop)
+}
+
 /// Reports on every partition of the store in `dir`, without changing anything. For a store opened
 /// with [`open_dir`](crate::SegmentLogStore::open_dir), `dir` is the `logs` subdirectory.
 ///
