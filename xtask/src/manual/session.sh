@@ -81,6 +81,8 @@ start_node() {
   PID=${PID-$!}
 }
 
+# A scene waits for the status of every node. A block may ask any of them, and one may see the cluster
+# complete before another does.
 scene_empty() { :; }
 
 # Starts node N of the scene `cluster`.
@@ -94,7 +96,7 @@ scene_cluster() {
   local n
   for n in 1 2 3; do start_member "$n"; done
   for n in 1 2 3; do eventually is_ready "127.0.0.$n" 9094; done
-  eventually rivven-node status
+  for n in 1 2 3; do eventually rivven-node status --admin "127.0.0.$n:9094"; done
 }
 
 # Takes further arguments of `setup`.
@@ -103,7 +105,6 @@ scene_secure() {
   rivven-node setup --out cluster "$@"
   for file in cluster/*/node.yaml; do start_node --config "$file"; done
   export RIVVEN_CLIENT_CONFIG=$PWD/cluster/client/client.yaml
-  # A block may ask any node, and one may see the cluster complete before another does.
   for admin in $(sed -n '/^admin:/s/admin:\|[]",[]/ /gp' "$RIVVEN_CLIENT_CONFIG"); do
     eventually rivven-node status --admin "$admin"
   done
