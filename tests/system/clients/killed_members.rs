@@ -80,7 +80,9 @@ impl Group {
         let mut dead = self.members.remove(0);
         dead.child.kill().unwrap();
         // Count the records that it reported before the kill.
-        let last: Vec<String> = dead.lines.iter().collect();
+        let mut last: Vec<String> = dead.lines.iter().collect();
+        // kcat writes a line in pieces, so the kill can cut it short. That record is not processed.
+        last.pop_if(|line| line.split_whitespace().count() < 3);
         self.note(&last);
     }
 
