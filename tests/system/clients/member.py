@@ -25,7 +25,7 @@ def process(offsets):
 
 
 def confluent():
-    from confluent_kafka import Consumer, KafkaException
+    from confluent_kafka import Consumer, KafkaException, TopicPartition
 
     config = {
         "bootstrap.servers": brokers,
@@ -46,8 +46,10 @@ def confluent():
         if not read:
             continue
         process((m.partition(), m.offset()) for m in read)
+        ends = {m.partition(): m.offset() + 1 for m in read}
+        offsets = [TopicPartition(topic, partition, end) for partition, end in ends.items()]
         try:
-            member.commit(asynchronous=True)
+            member.commit(offsets=offsets, asynchronous=True)
         except KafkaException:
             pass  # While the group rebalances; what is not committed is read again.
 
