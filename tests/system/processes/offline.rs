@@ -94,6 +94,31 @@ async fn the_last_of_three_is_inspected_made_the_only_voter_and_serves_again() {
     pass(&cluster, client.group_coordinator(LIMIT).await);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn verify_names_the_partitions_that_the_only_survivors_backup_lacks() {
+    let started = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT).await;
+    let mut cluster = started.unwrap();
+    let client = KafkaClient::new(cluster.bootstrap());
+    let created = client.create_topic("single", 3, 1, 1, LIMIT).await;
+    pass(&cluster, created);
+    let (broker, _) = pass(&cluster, client.group_coordinator(LIMIT).await);
+    let last = cluster.node_of_broker(broker).await.unwrap();
+    let client = KafkaClient::new(vec![cluster.bootstrap()[last]]);
+    pass(&cluster, client.led_topic("single", LIMIT).await);
+    (0..3).for_each(|node| cluster.kill(node).unwrap());
+    run(&cluster, last, "recover-quorum --yes", 0).await;
+
+    let backup = cluster.dir().join("backup");
+    let create = format!("backup create {}", backup.display());
+    run(&cluster, last, &create, 0).await;
+    let mut verify = Command::new(node_binary().await.unwrap());
+    verify.args(["backup", "verify"]).arg(&backup);
+    let output = verify.output().unwrap();
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+    let report = String::from_utf8(output.stdout).unwrap();
+    assert!(report.contains("have left the cluster"), "{report}");
+}
+
 #[tokio::test]
 async fn log_verify_fails_for_a_flipped_bit_that_log_inspect_does_not_look_for() {
     let dir = tempfile::tempdir().unwrap();

@@ -102,14 +102,36 @@ pub(super) fn problem(backups: &[Backup<'_>]) -> Option<String> {
         });
         (has_moved || oldest.partition(id).is_some()) && !is_covered(&views, &holders)
     };
-    let mut names = Vec::new();
+    let has_backup = |broker: &BrokerId| {
+        let name = newest.broker(*broker).map(|it| it.info.name.as_str());
+        backups.iter().any(|(node, _)| Some(*node) == name)
+    };
+    let mut moved = Vec::new();
+    let mut lost = Vec::new();
     for topic in newest.topics() {
-        let lacking = topic.partition_ids().filter(is_lacking);
-        names.extend(lacking.map(|id| format!("{}-{}", topic.name, id.index)));
+        for id in topic.partition_ids().filter(is_lacking) {
+            let name = format!("{}-{}", topic.name, id.index);
+            let replicas = newest.partition(&id).map(complete).unwrap_or_default();
+            if replicas.iter().any(has_backup) {
+                moved.push(name);
+            } else {
+                lost.push(name);
+            }
+        }
     }
-    (!names.is_empty()).then(|| format!(
-        "no backup is sure to have all of {}, because replicas moved between the backups; run `rivven-node balancer pause`, and back up all nodes again",
-        some_of(&names)))
+    if !moved.is_empty() {
+        return Some(format!(
+            "no backup is sure to have all of {}, because replicas moved between the backups; \
+             run `rivven-node balancer pause`, and back up all nodes again",
+            some_of(&moved)
+        ));
+    }
+    (!lost.is_empty()).then(|| {
+        format!(
+            "no backup is sure to have all of {}, because the last in-sync replicas are on nodes that have left the cluster",
+            some_of(&lost)
+        )
+    })
 }
 
 #[cfg(test)]
