@@ -4,6 +4,7 @@
 mod coverage;
 mod create;
 mod files;
+mod logs;
 mod manifest;
 mod proceed;
 mod restore;

@@ -288,6 +288,16 @@ impl Positions {
     }
 }
 
+/// The offsets in `POSITIONS`, for the inspection of a store that is not open.
+pub(crate) fn saved_offsets(
+    vfs: &dyn Vfs,
+    dir: &Path,
+) -> io::Result<BTreeMap<PartitionId, Offset>> {
+    let logs = files::load(vfs, dir)?.unwrap_or_default().logs;
+    let offsets = logs.into_iter().map(|(id, position)| (id, position.offset));
+    Ok(offsets.gather())
+}
+
 /// Whether the record before the position has another leader epoch. A log whose epochs cannot be
 /// read fails alone, when it is opened.
 fn has_diverged(vfs: &dyn Vfs, dir: &Path, partition: PartitionId, position: Position) -> bool {

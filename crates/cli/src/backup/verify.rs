@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rivven_cluster::coordinator::{lost_quorum, restore, segment_log};
+use rivven_cluster::coordinator::{lost_quorum, restore};
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::raft::{Identity, RaftStoreError, offline};
 use rivven_cluster::types::{Gather as _, OsVfs, RaftGroupId, Vfs};
 use serde::Serialize;
 
 use super::manifest::{DATA, Manifest, Summary};
-use super::{coverage, files};
+use super::{coverage, files, logs};
 use crate::console::Console;
 use crate::failure::Failure;
 
@@ -93,13 +93,15 @@ fn check(backup: &Path, manifest: Result<Manifest, String>) -> Result<BackupRepo
         if let Err(error) = restore::check_node_files(&vfs, &data) {
             report.problems.push(error.to_string());
         }
-        report.problems.extend(check_logs(&data));
-    }
-    if report.problems.is_empty() && report.membership.as_of.is_some() {
-        match lost_quorum::read_metadata(&vfs, &data) {
-            Ok(metadata) => report.metadata = metadata,
-            Err(error) => report.problems.push(error.to_string()),
+        if report.problems.is_empty() && report.membership.as_of.is_some() {
+            match lost_quorum::read_metadata(&vfs, &data) {
+                Ok(metadata) => report.metadata = metadata,
+                Err(error) => report.problems.push(error.to_string()),
+            }
         }
+        let node = manifest.summary().node_id;
+        let problems = logs::problems(&data, &node, &report.metadata);
+        report.problems.extend(problems);
     }
     Ok(report)
 }
@@ -154,20 +156,6 @@ fn check_raft(data: &Path, report: &mut BackupReport) -> Result<(), RaftStoreErr
         }
     }
     Ok(())
-}
-
-fn check_logs(data: &Path) -> Vec<String> {
-    let dir = data.join("logs");
-    if let Err(error) = segment_log::check_format(&OsVfs, &dir) {
-        return vec![error.to_string()];
-    }
-    match segment_log::inspect(&OsVfs, &dir, true) {
-        Ok(logs) => logs
-            .into_iter()
-            .filter_map(|log| Some(format!("the log {}: {}", log.partition, log.problem?)))
-            .collect(),
-        Err(error) => vec![format!("cannot read {}: {error}", dir.display())],
-    }
 }
 
 /// Describes two backups of one cluster that a restore would refuse together.

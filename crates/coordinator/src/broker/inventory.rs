@@ -56,6 +56,11 @@ impl DiskInventory {
         self.remembered.is_none() && self.partitions.is_empty() && self.short.is_empty()
     }
 
+    /// Whether the directory's own files say that it had more of this log than it has now.
+    pub(crate) fn is_damaged(&self, id: &PartitionId) -> bool {
+        self.short.contains(id) || self.remembered.is_some() && self.is_missing(id)
+    }
+
     fn is_missing(&self, id: &PartitionId) -> bool {
         !self.partitions.contains(id) && self.remembered.as_ref().is_none_or(|r| r.contains(id))
     }

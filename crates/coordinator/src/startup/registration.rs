@@ -48,10 +48,15 @@ pub(super) async fn register(
     if all.len() > reported.len() {
         local = session.register(&all).await;
     }
-    // Do not report a rollback after a marked restore or on a new disk. The operator already knows
-    // that records are missing.
-    if !inner.generations.restore().is_restored() && !inventory.is_new() {
-        report_rollback(inner, &rolled_back, &inventory.missing(local.id, &state)).await;
+    // The operator knows that a new disk lacks all records, and that a restored one lacks those
+    // since its backup. Damage from before the backup is news.
+    let is_restored = inner.generations.restore().is_restored();
+    let is_news = |id: &PartitionId| !is_restored || inventory.is_damaged(id);
+    if !inventory.is_new() {
+        let short = rolled_back.iter().copied().filter(is_news).gather();
+        let mut missing = inventory.missing(local.id, &state);
+        missing.retain(is_news);
+        report_rollback(inner, &short, &missing).await;
     }
     if is_stale || !rolled_back.is_empty() {
         inner.generations.finish_restore().await?;

@@ -10,6 +10,7 @@ use rivven_harness::process::{ClusterOptions, Ports, ProcessCluster};
 
 use crate::admin_http::standalone_with;
 use crate::topics::{LIMIT, NODE, Topics, assert_fails, run, success};
+use crate::transactions::served;
 
 fn backup(action: &str, backup: &Path, (flag, place): (&str, &Path)) -> Output {
     let mut command = Command::new(NODE);
@@ -61,6 +62,49 @@ async fn verify_refuses_a_backup_on_which_no_node_would_start() {
         fs::remove_file(&file).unwrap();
         success(verify_new_backup());
     }
+}
+
+#[tokio::test]
+async fn a_log_that_was_lost_before_the_backup_is_reported_by_verify_and_after_a_restore() {
+    let mut cluster = standalone_with("").await;
+    let topics = Topics::of(&cluster);
+    let config = cluster.node(0).config_path();
+    let data_dir = cluster.node(0).data_dir();
+    let store = tempfile::tempdir().unwrap();
+    let back_up = |name: &str| {
+        let place = store.path().join(name);
+        success(backup("create", &place, ("--config", &config)));
+        [place]
+    };
+    topics.text("create never-written -p 1");
+    topics.text("create orders -p 1");
+    topics.feed("produce orders", "first\n");
+    cluster.stop(0, LIMIT).await.unwrap();
+    let [early] = back_up("early");
+    cluster.spawn(0).unwrap();
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    topics.feed("produce orders", "second\n");
+    cluster.stop(0, LIMIT).await.unwrap();
+    success(verify(&back_up("whole")));
+
+    let entries = fs::read_dir(data_dir.join("logs")).unwrap();
+    let mut paths = entries.map(|entry| entry.unwrap().path());
+    let log = paths.find(|path| path.join("meta").exists()).unwrap();
+    fs::remove_dir_all(&log).unwrap();
+    let without_log = back_up("without-log");
+    assert_fails(&verify(&without_log), 3, "is missing");
+    let older_log = early.join("data/logs").join(log.file_name().unwrap());
+    fs::rename(older_log, &log).unwrap();
+    assert_fails(&verify(&back_up("older-log")), 3, "ends at offset 1");
+
+    fs::remove_dir_all(&data_dir).unwrap();
+    success(backup("restore", &without_log[0], ("--config", &config)));
+    cluster.spawn(0).unwrap();
+    let admin = cluster.node(0).ports.admin;
+    served(admin, "/metrics", r#"notice{cause="logs_rolled_back""#).await;
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    cluster.stop(0, LIMIT).await.unwrap();
+    success(verify(&back_up("after-start")));
 }
 
 #[tokio::test]

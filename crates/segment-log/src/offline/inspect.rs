@@ -1,5 +1,6 @@
 //! Read-only inspection of the logs of a stopped node.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use rivven_core_types::{LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vfs, VfsFile};
@@ -9,6 +10,7 @@ use crate::disk::overlay::Overlay;
 use crate::journal;
 use crate::log::creation::check_unused;
 use crate::recovery::torn_write;
+use crate::rollback;
 use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, window_bytes};
 use crate::segment::{Segment, swap};
 use crate::state_files::durable_mark::DurableMark;
@@ -63,14 +65,22 @@ pub struct PartitionReport {
     pub problem: Option<String>,
 }
 
-/// Checks that this build can open the store in `dir`, which is the same directory as for
-/// [`inspect`]. Changes nothing, and reads none of the logs.
+/// Returns the logs that the store in `dir` should have, according to the files beside it. Each comes
+/// with the offset up to which its records were committed, or 0 if that is unknown. Compare them with
+/// the reports of [`inspect`] to find logs that were deleted or replaced by an older copy.
+///
+/// A log that was being removed may be listed. One that was not synced may end below its offset.
 ///
 /// # Errors
-/// [`LogError::Corrupt`] if `STORED-LOGS` has another format version.
-/// [`LogError::Io`] if that file cannot be read.
-pub fn check_format(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
-    StoredLogs::load(vfs, &dir.with_file_name(STORED_LOGS)).map(drop)
+/// [`LogError::Corrupt`] if `STORED-LOGS` has another format version, so that the store would not open.
+/// [`LogError::Io`] if a file cannot be read.
+pub fn expected_logs(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeMap<PartitionId, Offset>, LogError> {
+    let mut expected = rollback::saved_offsets(vfs, dir)?;
+    let listed = StoredLogs::load(vfs, &dir.with_file_name(STORED_LOGS))?;
+    for partition in listed.unwrap_or_default() {
+        expected.entry(partition).or_insert(Offset::ZERO);
+    }
+    Ok(expected)
 }
 
 /// Reports on every partition of the store in `dir`, without changing anything. For a store opened
@@ -193,7 +203,9 @@ fn scan(
     files.sort_unstable();
     let below = files.partition_point(|(base, _)| *base <= meta.log_start);
     files.drain(..below.saturating_sub(1));
-    let mut expected = files.first().map_or(meta.log_start, |(base, _)| *base);
+    // The first segment may begin below the log start, but not above it.
+    let first_base = files.first().map_or(meta.log_start, |(base, _)| *base);
+    let mut expected = first_base.min(meta.log_start);
     let last = files.len().saturating_sub(1);
     for (index, (base, path)) in files.into_iter().enumerate() {
         if base != expected {

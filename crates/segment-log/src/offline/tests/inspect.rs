@@ -47,3 +47,18 @@ fn damage_above_the_durable_mark_is_a_problem_exactly_if_recovery_refuses_it() {
     }
     assert!(0 < refused && refused < length, "{refused} of {length}");
 }
+
+#[test]
+fn each_missing_segment_is_a_problem() {
+    let (vfs, mut log) = filled(0, 6);
+    flush(&mut log);
+    drop(log);
+    let segments = segment_files(&vfs);
+    assert!(segments.len() > 1);
+    for segment in segments {
+        let vfs = vfs.copy();
+        vfs.remove_file(&segment).unwrap();
+        let reports = crate::inspect(&vfs, Path::new(DIR), true).unwrap();
+        assert!(reports[0].problem.is_some(), "{}", segment.display());
+    }
+}
