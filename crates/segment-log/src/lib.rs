@@ -21,7 +21,8 @@ pub use log::SegmentLog;
 pub use log::records::{RecordError, Records, StoredRecord};
 #[doc(hidden)]
 pub use offline::dump::{dump_bytes, dump_bytes_from};
-pub use offline::inspect::{PartitionReport, SegmentReport, expected_logs, inspect};
+pub use offline::inspect::{PartitionReport, SegmentReport, inspect};
+pub use offline::rollbacks::{Rollback, find_rollbacks};
 pub use offline::salvage::{Damage, Salvage};
 pub use rivven_core_types::{
     Appended, BatchBuilder, BatchError, Bytes, CleaningProgress, CleaningRequest, CleanupConfig,

@@ -2,6 +2,7 @@
 
 pub(crate) mod dump;
 pub(crate) mod inspect;
+pub(crate) mod rollbacks;
 pub(crate) mod salvage;
 #[cfg(test)]
 mod tests;

@@ -20,7 +20,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use rivven_core_types::{Gather as _, LogError, Offset, PartitionId, Unpoisoned, Vfs, VfsFile};
 
 use self::checkpoint::Checkpoint;
-use self::files::{Position, Stored};
+pub(crate) use self::files::Position;
+use self::files::Stored;
 use self::table::{Change, Table};
 use crate::disk::layout::partition_dir;
 use crate::state_files::epoch_table::EpochTable;
@@ -288,14 +289,12 @@ impl Positions {
     }
 }
 
-/// The offsets in `POSITIONS`, for the inspection of a store that is not open.
-pub(crate) fn saved_offsets(
+/// The positions of a store that is not open.
+pub(crate) fn saved_positions(
     vfs: &dyn Vfs,
     dir: &Path,
-) -> io::Result<BTreeMap<PartitionId, Offset>> {
-    let logs = files::load(vfs, dir)?.unwrap_or_default().logs;
-    let offsets = logs.into_iter().map(|(id, position)| (id, position.offset));
-    Ok(offsets.gather())
+) -> io::Result<BTreeMap<PartitionId, Position>> {
+    Ok(files::load(vfs, dir)?.unwrap_or_default().logs)
 }
 
 /// Whether the record before the position has another leader epoch. A log whose epochs cannot be

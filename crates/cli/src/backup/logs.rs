@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use rivven_cluster::coordinator::segment_log::{self, PartitionReport};
+use rivven_cluster::coordinator::segment_log::{self, Rollback};
 use rivven_cluster::metadata::ClusterState;
-use rivven_cluster::types::{Durability, LogError, Offset, OsVfs, PartitionState};
+use rivven_cluster::types::{BrokerId, Durability, LogError, OsVfs};
 
 /// Describes each log in the data directory of `node` that is corrupt or has lost records.
 pub(super) fn problems(data: &Path, node: &str, metadata: &ClusterState) -> Vec<String> {
@@ -14,43 +14,31 @@ pub(super) fn problems(data: &Path, node: &str, metadata: &ClusterState) -> Vec<
 }
 
 fn find_problems(dir: &Path, node: &str, metadata: &ClusterState) -> Result<Vec<String>, LogError> {
-    let mut expected = segment_log::expected_logs(&OsVfs, dir)?;
-    // The node may have been deleting a log, or catching up without syncing it.
-    expected.retain(|id, _| {
-        let partition = metadata.partition(id);
-        partition.is_some_and(|partition| holds(node, partition, metadata))
-    });
-    let mut problems = Vec::new();
-    for log in segment_log::inspect(&OsVfs, dir, true)? {
-        let committed = expected.remove(&log.partition).unwrap_or(Offset::ZERO);
-        let partition = metadata.partition(&log.partition);
-        let is_synced = partition.is_some_and(|it| it.durability == Durability::Fsync);
-        if let Some(problem) = &log.problem {
-            problems.push(format!("the log {}: {problem}", log.partition));
-        } else if is_synced && is_short(&log, committed) {
-            problems.push(format!(
-                "the log {} ends at offset {}, but had committed records up to {committed}",
-                log.partition, log.end
-            ));
-        }
-    }
-    let missing = expected.keys();
-    problems.extend(missing.map(|id| format!("the log {id} is missing")));
-    Ok(problems)
-}
-
-/// Whether the metadata says that `node` has, or last had, the committed records.
-fn holds(node: &str, partition: &PartitionState, metadata: &ClusterState) -> bool {
-    let sets = [&partition.isr, &partition.elr, &partition.last_known_isr];
-    let mut brokers = sets
+    let logs = segment_log::inspect(&OsVfs, dir, true)?;
+    let mut rollbacks = segment_log::find_rollbacks(&OsVfs, dir, &logs)?;
+    rollbacks.retain(|rollback| is_damage(rollback, node, metadata));
+    let corrupt = logs
         .into_iter()
-        .flatten()
-        .filter_map(|id| metadata.broker(*id));
-    brokers.any(|broker| broker.info.name.as_str() == node)
+        .filter_map(|log| Some((log.partition, log.problem?)));
+    let rolled_back = rollbacks.into_iter().map(|it| (it.partition, it.problem));
+    let describe = |(partition, problem)| format!("the log {partition}: {problem}");
+    Ok(corrupt.chain(rolled_back).map(describe).collect())
 }
 
-fn is_short(log: &PartitionReport, committed: Offset) -> bool {
-    // The inspection does not read a log whose reset or removal was interrupted.
-    let is_unread = log.segments.is_empty() && log.remark.is_some();
-    !log.lazy && !is_unread && log.end < committed
+/// Whether the node should have had the records that its log lacks.
+fn is_damage(rollback: &Rollback, node: &str, metadata: &ClusterState) -> bool {
+    let Some(partition) = metadata.partition(&rollback.partition) else {
+        return false;
+    };
+    let is_node = |id: &BrokerId| {
+        let broker = metadata.broker(*id);
+        broker.is_some_and(|it| it.info.name.as_str() == node)
+    };
+    if rollback.follows_crash {
+        // Only an electable replica with `durability=fsync` syncs its records before they count as committed.
+        let electable = [&partition.isr, &partition.elr, &partition.last_known_isr];
+        partition.durability == Durability::Fsync && electable.into_iter().flatten().any(is_node)
+    } else {
+        partition.replicas.iter().any(is_node)
+    }
 }

@@ -25,6 +25,12 @@ fn verify(backups: &[PathBuf]) -> Output {
     )
 }
 
+fn only_log(data_dir: &Path) -> PathBuf {
+    let entries = fs::read_dir(data_dir.join("logs")).unwrap();
+    let mut paths = entries.map(|entry| entry.unwrap().path());
+    paths.find(|path| path.join("meta").exists()).unwrap()
+}
+
 fn lines(prefix: &str) -> String {
     (0..30)
         .map(|key| format!("{key}:{prefix}-{key}\n"))
@@ -77,7 +83,7 @@ async fn a_log_that_was_lost_before_the_backup_is_reported_by_verify_and_after_a
         [place]
     };
     topics.text("create never-written -p 1");
-    topics.text("create orders -p 1");
+    topics.text("create orders -p 1 --set durability=replicated");
     topics.feed("produce orders", "first\n");
     cluster.stop(0, LIMIT).await.unwrap();
     let [early] = back_up("early");
@@ -87,9 +93,7 @@ async fn a_log_that_was_lost_before_the_backup_is_reported_by_verify_and_after_a
     cluster.stop(0, LIMIT).await.unwrap();
     success(verify(&back_up("whole")));
 
-    let entries = fs::read_dir(data_dir.join("logs")).unwrap();
-    let mut paths = entries.map(|entry| entry.unwrap().path());
-    let log = paths.find(|path| path.join("meta").exists()).unwrap();
+    let log = only_log(&data_dir);
     fs::remove_dir_all(&log).unwrap();
     let without_log = back_up("without-log");
     assert_fails(&verify(&without_log), 3, "is missing");
@@ -105,6 +109,22 @@ async fn a_log_that_was_lost_before_the_backup_is_reported_by_verify_and_after_a
     cluster.wait_in_sync(LIMIT).await.unwrap();
     cluster.stop(0, LIMIT).await.unwrap();
     success(verify(&back_up("after-start")));
+}
+
+#[tokio::test]
+async fn verify_reports_a_missing_log_on_a_node_that_has_left_the_isr_for_its_backup() {
+    let options = ClusterOptions::with_long_timeouts();
+    let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let topics = Topics::of(&cluster);
+    topics.text("create orders -p 1");
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    topics.feed("produce orders", "first\n");
+    cluster.stop(0, LIMIT).await.unwrap();
+    fs::remove_dir_all(only_log(&cluster.node(0).data_dir())).unwrap();
+    let config = cluster.node(0).config_path();
+    let place = cluster.dir().join("backup");
+    success(backup("create", &place, ("--config", &config)));
+    assert_fails(&verify(&[place]), 3, "is missing");
 }
 
 #[tokio::test]

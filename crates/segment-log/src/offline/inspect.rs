@@ -1,6 +1,5 @@
 //! Read-only inspection of the logs of a stopped node.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use rivven_core_types::{LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vfs, VfsFile};
@@ -10,7 +9,6 @@ use crate::disk::overlay::Overlay;
 use crate::journal;
 use crate::log::creation::check_unused;
 use crate::recovery::torn_write;
-use crate::rollback;
 use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, window_bytes};
 use crate::segment::{Segment, swap};
 use crate::state_files::durable_mark::DurableMark;
@@ -63,24 +61,6 @@ pub struct PartitionReport {
     pub remark: Option<String>,
     /// Why recovery would reject or truncate this log.
     pub problem: Option<String>,
-}
-
-/// Returns the logs that the store in `dir` should have, according to the files beside it. Each comes
-/// with the offset up to which its records were committed, or 0 if that is unknown. Compare them with
-/// the reports of [`inspect`] to find logs that were deleted or replaced by an older copy.
-///
-/// A log that was being removed may be listed. One that was not synced may end below its offset.
-///
-/// # Errors
-/// [`LogError::Corrupt`] if `STORED-LOGS` has another format version, so that the store would not open.
-/// [`LogError::Io`] if a file cannot be read.
-pub fn expected_logs(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeMap<PartitionId, Offset>, LogError> {
-    let mut expected = rollback::saved_offsets(vfs, dir)?;
-    let listed = StoredLogs::load(vfs, &dir.with_file_name(STORED_LOGS))?;
-    for partition in listed.unwrap_or_default() {
-        expected.entry(partition).or_insert(Offset::ZERO);
-    }
-    Ok(expected)
 }
 
 /// Reports on every partition of the store in `dir`, without changing anything. For a store opened

@@ -22,10 +22,10 @@ pub(super) const NO_EPOCH: i32 = -1;
 
 /// How far a log is known to have had committed records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Position {
-    pub(super) offset: Offset,
+pub(crate) struct Position {
+    pub(crate) offset: Offset,
     /// The leader epoch of the record before `offset`, if known.
-    pub(super) epoch: Option<LeaderEpoch>,
+    pub(crate) epoch: Option<LeaderEpoch>,
 }
 
 impl Position {

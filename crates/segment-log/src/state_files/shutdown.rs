@@ -24,16 +24,28 @@ const UNKNOWN_BOOT: [u8; 16] = [0; 16];
 /// Whether completed writes of the previous process may have been lost. Returns `true` if the file
 /// is missing or unreadable. That is harmless for a new store, which has no logs.
 pub(crate) fn may_have_lost_writes(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
-    let (path, max) = (dir.join(SHUTDOWN), frame::MAX_SMALL_FILE_BYTES);
-    let Some(Ok(body)) = frame::read(vfs, &path, FileKind::Shutdown, max)? else {
-        return Ok(true);
-    };
-    let mut fields = Fields(&body);
-    let (Some([state]), Some(boot)) = (fields.array(), fields.array::<16>()) else {
+    let Some((state, boot)) = load(vfs, dir)? else {
         return Ok(true);
     };
     let same_boot = boot != UNKNOWN_BOOT && vfs.boot_id() == Some(boot);
     Ok(state != STOPPED && !same_boot)
+}
+
+/// Whether the previous process has shut down cleanly.
+pub(crate) fn was_clean(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
+    Ok(load(vfs, dir)?.is_some_and(|(state, _)| state == STOPPED))
+}
+
+/// Returns the state and the boot id, or `None` if the file is missing or corrupt.
+fn load(vfs: &dyn Vfs, dir: &Path) -> io::Result<Option<(u8, [u8; 16])>> {
+    let path = dir.join(SHUTDOWN);
+    let read = frame::read(vfs, &path, FileKind::Shutdown, frame::MAX_SMALL_FILE_BYTES)?;
+    let Some(Ok(body)) = read else {
+        return Ok(None);
+    };
+    let mut fields = Fields(&body);
+    let state = fields.array().map(|[state]| state);
+    Ok(state.zip(fields.array()))
 }
 
 /// Whether the store was last used by a build without journal support.
