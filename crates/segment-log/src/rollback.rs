@@ -297,6 +297,12 @@ pub(crate) fn saved_positions(
     Ok(files::load(vfs, dir)?.unwrap_or_default().logs)
 }
 
+/// Like [`Positions::is_older_directory`], for a store that is not open.
+pub(crate) fn is_older_directory(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
+    let stamp = files::load(vfs, dir)?.unwrap_or_default().stamp;
+    Ok(files::load_inner_stamp(vfs, dir)? < stamp)
+}
+
 /// Whether the record before the position has another leader epoch. A log whose epochs cannot be
 /// read fails alone, when it is opened.
 fn has_diverged(vfs: &dyn Vfs, dir: &Path, partition: PartitionId, position: Position) -> bool {

@@ -128,6 +128,27 @@ async fn verify_reports_a_missing_log_on_a_node_that_has_left_the_isr_for_its_ba
 }
 
 #[tokio::test]
+async fn verify_reports_a_log_that_is_newer_than_the_metadata() {
+    let mut cluster = standalone_with("").await;
+    let topics = Topics::of(&cluster);
+    let config = cluster.node(0).config_path();
+    cluster.stop(0, LIMIT).await.unwrap();
+    let early = cluster.dir().join("early");
+    success(backup("create", &early, ("--config", &config)));
+    cluster.spawn(0).unwrap();
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    topics.text("create orders -p 1");
+    topics.feed("produce orders", "first\n");
+    cluster.stop(0, LIMIT).await.unwrap();
+    let raft = cluster.node(0).data_dir().join("raft");
+    fs::remove_dir_all(&raft).unwrap();
+    fs::rename(early.join("data/raft"), raft).unwrap();
+    let place = cluster.dir().join("backup");
+    success(backup("create", &place, ("--config", &config)));
+    assert_fails(&verify(&[place]), 3, "the metadata does not know it");
+}
+
+#[tokio::test]
 async fn a_standalone_node_serves_after_a_restore() {
     let mut cluster = standalone_with("").await;
     let (topics, config) = (Topics::of(&cluster), cluster.node(0).config_path());

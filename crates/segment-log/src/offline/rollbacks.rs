@@ -40,6 +40,8 @@ pub fn find_rollbacks(
         written.map(|(partition, _)| *partition).gather()
     });
     let was_clean = shutdown::was_clean(vfs, dir)?;
+    // An older copy of the directory says nothing about the last shutdown.
+    let is_current = !rollback::is_older_directory(vfs, dir)?;
     let mut rollbacks = Vec::new();
     for log in logs {
         missing.remove(&log.partition);
@@ -48,7 +50,7 @@ pub fn find_rollbacks(
             rollbacks.push(Rollback {
                 partition: log.partition,
                 problem,
-                follows_crash: !was_clean || log.cut_bytes > 0,
+                follows_crash: is_current && (!was_clean || log.cut_bytes > 0),
             });
         }
     }
@@ -116,5 +118,21 @@ mod tests {
         assert_eq!(problems(&[0, 2, 3]), "");
         assert!(problems(&[0]).contains("ends at offset 1"));
         assert!(problems(&[0, 1, 1]).contains("other records"));
+    }
+
+    #[test]
+    fn a_crash_does_not_explain_an_older_directory() {
+        let positions = Path::new(DIR).with_file_name("POSITIONS");
+        let later = stopped_store(&[0, 0]);
+        let vfs = stopped_store(&[0]);
+        let follows_crash = || {
+            let saved = later.read_file(&positions, 4096).unwrap();
+            vfs.write_file_atomically(&positions, &saved).unwrap();
+            let logs = crate::inspect(&vfs, Path::new(DIR), true).unwrap();
+            crate::find_rollbacks(&vfs, Path::new(DIR), &logs).unwrap()[0].follows_crash
+        };
+        assert!(follows_crash());
+        store(&later).remember_stored().unwrap();
+        assert!(!follows_crash());
     }
 }
