@@ -230,6 +230,8 @@ fn describe(report: &Report) -> String {
             [] => "Every node of the cluster has a backup.".to_owned(),
             nodes => format!("The cluster also has {}.", nodes.join(", ")),
         });
+    } else {
+        lines.push("Keep your earlier backups until a new set passes this check.".to_owned());
     }
     lines.join("\n")
 }

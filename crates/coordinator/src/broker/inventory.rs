@@ -88,6 +88,10 @@ impl DiskInventory {
     /// Whether a crash explains a short log. Only an electable replica with `durability=fsync` syncs
     /// its records before it counts them as committed.
     fn may_have_lost_unsynced(&self, broker: BrokerId, p: &PartitionState) -> bool {
+        // The torn tail of an older copy says nothing about the last shutdown.
+        if self.is_older_copy {
+            return false;
+        }
         let is_unclean = self.unclean.binary_search(&p.id).is_ok();
         match holds(broker, p) {
             true => is_unclean && p.durability == Durability::Replicated,

@@ -12,6 +12,8 @@ use crate::admin_http::standalone_with;
 use crate::topics::{LIMIT, NODE, Topics, assert_fails, run, success};
 use crate::transactions::served;
 
+const ROLLED_BACK: &str = r#"notice{cause="logs_rolled_back""#;
+
 fn backup(action: &str, backup: &Path, (flag, place): (&str, &Path)) -> Output {
     let mut command = Command::new(NODE);
     command.args(["backup", action]).arg(backup);
@@ -105,10 +107,44 @@ async fn a_log_that_was_lost_before_the_backup_is_reported_by_verify_and_after_a
     success(backup("restore", &without_log[0], ("--config", &config)));
     cluster.spawn(0).unwrap();
     let admin = cluster.node(0).ports.admin;
-    served(admin, "/metrics", r#"notice{cause="logs_rolled_back""#).await;
+    served(admin, "/metrics", ROLLED_BACK).await;
     cluster.wait_in_sync(LIMIT).await.unwrap();
     cluster.stop(0, LIMIT).await.unwrap();
     success(verify(&back_up("after-start")));
+}
+
+#[tokio::test]
+async fn a_torn_tail_does_not_hide_an_older_log_directory_after_a_restore() {
+    let mut cluster = standalone_with("").await;
+    let topics = Topics::of(&cluster);
+    let config = cluster.node(0).config_path();
+    let data_dir = cluster.node(0).data_dir();
+    topics.text("create orders -p 1 --set durability=replicated");
+    topics.feed("produce orders", "first\n");
+    cluster.stop(0, LIMIT).await.unwrap();
+    let early = cluster.dir().join("early");
+    success(backup("create", &early, ("--config", &config)));
+    cluster.spawn(0).unwrap();
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    topics.feed("produce orders", "second\n");
+    cluster.stop(0, LIMIT).await.unwrap();
+
+    fs::remove_dir_all(data_dir.join("logs")).unwrap();
+    fs::rename(early.join("data/logs"), data_dir.join("logs")).unwrap();
+    let segment = only_log(&data_dir).join("00000000000000000000.log");
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes.extend(b"torn");
+    fs::write(segment, bytes).unwrap();
+    let place = cluster.dir().join("backup");
+    success(backup("create", &place, ("--config", &config)));
+    let refused = verify(std::slice::from_ref(&place));
+    assert_fails(&refused, 3, "ends at offset 1");
+    assert_fails(&refused, 3, "Keep your earlier backups");
+
+    fs::remove_dir_all(&data_dir).unwrap();
+    success(backup("restore", &place, ("--config", &config)));
+    cluster.spawn(0).unwrap();
+    served(cluster.node(0).ports.admin, "/metrics", ROLLED_BACK).await;
 }
 
 #[tokio::test]
@@ -166,6 +202,8 @@ async fn a_standalone_node_serves_after_a_restore() {
         topics.text("consume orders --group readers --count 2"),
         "before\nafter\n"
     );
+    let metrics = served(cluster.node(0).ports.admin, "/metrics", "rivven_").await;
+    assert!(!metrics.contains(ROLLED_BACK), "{metrics}");
 }
 
 #[tokio::test]
