@@ -3,7 +3,7 @@
 //! loses power at every write.
 
 /// The name of the bug, and the package whose tests named `planted` find it.
-pub(crate) const SUITES: [(&str, &str); 28] = [
+pub(crate) const SUITES: [(&str, &str); 29] = [
     (
         "coordinator.lead-groups-with-old-topics",
         "rivven-coordinator",
@@ -38,6 +38,7 @@ pub(crate) const SUITES: [(&str, &str); 28] = [
     ("segment-log.knows-replaced-records", "rivven-segment-log"),
     ("segment-log.swap-is-not-completed", "rivven-segment-log"),
     ("segment-log.torn-batch-is-served", "rivven-segment-log"),
+    ("tiered-log.backup-lets-markers-pass", "rivven-coordinator"),
 ];
 
 /// The package whose tests find this bug, unless the simulator must find it.
@@ -76,14 +77,15 @@ mod tests {
     }
 
     #[test]
-    fn every_suite_seeks_a_bug_of_its_own_crate_that_is_listed_and_that_its_tests_name() {
+    fn every_suite_seeks_a_bug_of_its_own_code_that_is_listed_and_that_its_tests_name() {
         for (bug, package) in SUITES {
             assert!(
                 PLANTED_BUGS.iter().any(|listed| listed.name == bug),
                 "{bug}"
             );
             let part = bug.split('.').next().unwrap_or_default();
-            assert_eq!(package, format!("rivven-{part}"));
+            // The bugs of a crate include those in the coordinator's use of it.
+            assert!([&format!("rivven-{part}"), "rivven-coordinator"].contains(&package));
             assert!(
                 tests_of(package).contains(&format!("\"{bug}\"")),
                 "no test of {package} plants {bug}"

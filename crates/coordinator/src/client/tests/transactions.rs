@@ -222,3 +222,40 @@ async fn no_transaction_reaches_the_raft_log_while_an_older_node_is_registered()
     assert_eq!(refused, Err(TransactionError::NotEnabled));
     assert_eq!(service.applied_state().applied(), LogIndex::default());
 }
+
+/// Whether a transaction that commits during the pause for a backup becomes visible before that ends.
+#[cfg(feature = "tiered-log")]
+async fn commits_during_a_pause() -> bool {
+    let cluster = Cluster::start(1).await;
+    let client = committed(&cluster.nodes[0]);
+    client.create_topic("out", 1).await.unwrap();
+    let mut producer = start(&client, "a").await;
+    producer.produce("out", "", "late").await.unwrap();
+
+    let pause = cluster.nodes[0].transactions().pause().await.unwrap();
+    let watch = async {
+        tokio::time::sleep(SECOND).await;
+        let read = client.fetch("out", 0, 0, SECOND).await.unwrap();
+        pause.end();
+        !read.records.is_empty()
+    };
+    let (commit, was_visible) = tokio::join!(producer.commit(), watch);
+    commit.unwrap();
+    assert_eq!(visible(&client, 0).await, ["late"]);
+    was_visible
+}
+
+/// The backup has already taken the offsets, so it would hold the transaction's output without them.
+#[cfg(feature = "tiered-log")]
+#[tokio::test(start_paused = true)]
+async fn the_pause_for_a_backup_holds_back_the_markers() {
+    assert!(!commits_during_a_pause().await);
+}
+
+#[cfg(feature = "tiered-log")]
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in cargo xtask soak planted"]
+async fn the_planted_marker_that_passes_a_backup_is_found() {
+    let _planted = rivven_core_types::plant("tiered-log.backup-lets-markers-pass").unwrap();
+    assert!(commits_during_a_pause().await);
+}
