@@ -61,6 +61,15 @@ impl DiskInventory {
         self.short.contains(id) || self.remembered.is_some() && self.is_missing(id)
     }
 
+    /// The partitions of `broker` whose logs are part of an older copy of the whole log directory.
+    pub(crate) fn in_older_copy(&self, broker: BrokerId, state: &ClusterState) -> Vec<PartitionId> {
+        if !self.is_older_copy {
+            return Vec::new();
+        }
+        let own = state.partitions_of(broker).map(|p| p.id);
+        own.filter(|id| self.partitions.contains(id)).collect()
+    }
+
     fn is_missing(&self, id: &PartitionId) -> bool {
         !self.partitions.contains(id) && self.remembered.as_ref().is_none_or(|r| r.contains(id))
     }

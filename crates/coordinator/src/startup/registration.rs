@@ -53,7 +53,9 @@ pub(super) async fn register(
     let is_restored = inner.generations.restore().is_restored();
     let is_news = |id: &PartitionId| !is_restored || inventory.is_damaged(id);
     if !inventory.is_new() {
-        let short = rolled_back.iter().copied().filter(is_news).gather();
+        let mut short: BTreeSet<_> = rolled_back.iter().copied().filter(is_news).gather();
+        // A partition's only replica goes on with such a log, but may lack its last records too.
+        short.extend(inventory.in_older_copy(local.id, &state));
         let mut missing = inventory.missing(local.id, &state);
         missing.retain(is_news);
         report_rollback(inner, &short, &missing).await;

@@ -147,6 +147,37 @@ async fn a_torn_tail_does_not_hide_an_older_log_directory_after_a_restore() {
     served(cluster.node(0).ports.admin, "/metrics", ROLLED_BACK).await;
 }
 
+/// After a crash, the saved positions can lack the last records, so only the stamp tells.
+#[tokio::test]
+async fn an_older_log_directory_is_reported_although_its_logs_reach_their_positions() {
+    let mut cluster = standalone_with("").await;
+    let topics = Topics::of(&cluster);
+    let config = cluster.node(0).config_path();
+    let logs = cluster.node(0).data_dir().join("logs");
+    topics.text("create orders -p 1");
+    topics.feed("produce orders", "first\n");
+    cluster.stop(0, LIMIT).await.unwrap();
+    let early = cluster.dir().join("early");
+    success(backup("create", &early, ("--config", &config)));
+    cluster.spawn(0).unwrap();
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    cluster.stop(0, LIMIT).await.unwrap();
+
+    fs::remove_dir_all(&logs).unwrap();
+    fs::rename(early.join("data/logs"), logs).unwrap();
+    let place = cluster.dir().join("backup");
+    success(backup("create", &place, ("--config", &config)));
+    assert_fails(&verify(&[place]), 3, "`logs` is an older copy");
+    cluster.spawn(0).unwrap();
+    served(cluster.node(0).ports.admin, "/metrics", ROLLED_BACK).await;
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    assert_eq!(topics.text("consume orders --until-end"), "first\n");
+    cluster.stop(0, LIMIT).await.unwrap();
+    let again = cluster.dir().join("again");
+    success(backup("create", &again, ("--config", &config)));
+    success(verify(&[again]));
+}
+
 #[tokio::test]
 async fn verify_reports_a_missing_log_on_a_node_that_has_left_the_isr_for_its_backup() {
     let options = ClusterOptions::with_long_timeouts();

@@ -10,7 +10,9 @@ use crate::rollback::{self, Position};
 use crate::state_files::shutdown;
 use crate::state_files::stored_logs::{STORED_LOGS, StoredLogs};
 
-/// A log that lacks records which its store once had.
+const OLDER_COPY: &str = "`logs` is an older copy, so it may lack its last records";
+
+/// A log that lacks records which its store once had, or that is part of an older copy of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rollback {
@@ -46,7 +48,12 @@ pub fn find_rollbacks(
     for log in logs {
         missing.remove(&log.partition);
         let position = positions.get(&log.partition);
-        if let Some(problem) = position.and_then(|position| compare(log, *position)) {
+        let mut problem = position.and_then(|position| compare(log, *position));
+        // The saved position can be five seconds old, so reaching it proves nothing here.
+        if problem.is_none() && !is_current {
+            problem = Some(OLDER_COPY.to_owned());
+        }
+        if let Some(problem) = problem {
             rollbacks.push(Rollback {
                 partition: log.partition,
                 problem,
@@ -134,5 +141,19 @@ mod tests {
         assert!(follows_crash());
         store(&later).remember_stored().unwrap();
         assert!(!follows_crash());
+    }
+
+    #[test]
+    fn a_log_that_reaches_its_position_is_reported_in_an_older_directory() {
+        let positions = Path::new(DIR).with_file_name("POSITIONS");
+        let later = stopped_store(&[0]);
+        store(&later).remember_stored().unwrap();
+        let saved = later.read_file(&positions, 4096).unwrap();
+        let vfs = stopped_store(&[0]);
+        vfs.write_file_atomically(&positions, &saved).unwrap();
+        let logs = crate::inspect(&vfs, Path::new(DIR), true).unwrap();
+        let found = crate::find_rollbacks(&vfs, Path::new(DIR), &logs).unwrap();
+        assert_eq!(found[0].problem, super::OLDER_COPY);
+        assert!(!found[0].follows_crash);
     }
 }
