@@ -4,12 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rivven_coordinator::Balancing;
 use rivven_core_types::{PartitionId, Rng, Vfs};
 use rivven_metadata::Configs;
 
 use crate::sim::clients::produce_fetch::write_once;
 use crate::sim::faults::operational::up_to;
-use crate::sim::state::context::RunContext;
+use crate::sim::state::context::{Node, RunContext};
 use crate::sim::state::marks::Mark;
 use crate::sim::world::cluster::{LOGS, SimCluster};
 
@@ -129,18 +130,42 @@ async fn burst_partition(ctx: &RunContext, n: usize) -> Option<PartitionId> {
     Some(PartitionId::new(created.ok()?.ok()?, 0))
 }
 
-/// Doubles a disk that its node has filled, as an operator would. Runs until the task is aborted.
+/// The nodes whose space a drain or a rebalance waits for after the faults, as the controller reports them.
+async fn holding_up_moves(ctx: &RunContext) -> Vec<usize> {
+    let running = ctx.running();
+    let has_goal = |node: &&Node| {
+        let status = node.coordinator.placement_status();
+        status.rebalancing || status.draining.iter().any(|(_, replicas)| *replicas > 0)
+    };
+    let Some(asked) = running.iter().find(has_goal).filter(|_| ctx.is_calm()) else {
+        return Vec::new();
+    };
+    let Ok(status) = Balancing::of(&asked.coordinator).status(DEADLINE).await else {
+        return Vec::new();
+    };
+    let waits = status.waits.into_iter();
+    let stuck = waits.filter(|wait| wait.code == "no_space" && wait.is_stuck);
+    let names = Vec::from_iter(stuck.flat_map(|wait| wait.nodes));
+    let is_named = |node: &&Node| names.contains(&node.coordinator.config().node.name.to_string());
+    let named = running.iter().filter(is_named);
+    named.map(|node| node.number).collect()
+}
+
+/// Doubles a disk that its node has filled, or whose space a move waits for, as an operator would. Runs until the
+/// task is aborted.
 pub(crate) async fn enlarge_disks(ctx: Arc<RunContext>) {
     let mut was_full = vec![false; ctx.cluster().nodes.len()];
     loop {
         tokio::time::sleep(DISK_CHECK_INTERVAL).await;
+        let holding_up = holding_up_moves(&ctx).await;
         for (n, was_full) in was_full.iter_mut().enumerate() {
             let disk = ctx.cluster().nodes[n].disk.clone();
             let Ok(Some(room)) = disk.room(LOGS.as_ref()) else {
                 continue;
             };
             let is_full = disk.used_bytes() + room.total / FULL_DIVISOR > room.total;
-            if std::mem::replace(was_full, is_full) && is_full {
+            let stays_full = std::mem::replace(was_full, is_full) && is_full;
+            if stays_full || holding_up.contains(&n) {
                 ctx.cluster().nodes[n].resize_disk(room.total * 2);
                 ctx.mark(Mark::DiskEnlarged);
                 ctx.log(format!("the full disk of node {} is doubled", n + 1));
