@@ -72,10 +72,7 @@ impl Positions {
     /// Compares the store in `dir` with the files beside it. Its journal must have been replayed.
     pub(crate) fn open(vfs: &dyn Vfs, dir: &Path) -> Result<Self, LogError> {
         let inner_stamp = files::load_inner_stamp(vfs, dir)?;
-        let stored = match conversion::load(vfs, dir, inner_stamp)? {
-            Some(converted) => Some(converted),
-            None => files::load(vfs, dir)?,
-        };
+        let stored = load_outer(vfs, dir, inner_stamp)?;
         let has_no_positions = stored.is_none();
         let Stored { stamp, logs } = stored.unwrap_or_default();
         let (diverged, logs): (BTreeMap<_, _>, _) =
@@ -289,18 +286,28 @@ impl Positions {
     }
 }
 
+/// The stamp and the positions beside `dir`, whichever version wrote them.
+fn load_outer(vfs: &dyn Vfs, dir: &Path, inner_stamp: u64) -> Result<Option<Stored>, LogError> {
+    match conversion::load(vfs, dir, inner_stamp)? {
+        Some(converted) => Ok(Some(converted)),
+        None => Ok(files::load(vfs, dir)?),
+    }
+}
+
 /// The positions of a store that is not open.
 pub(crate) fn saved_positions(
     vfs: &dyn Vfs,
     dir: &Path,
-) -> io::Result<BTreeMap<PartitionId, Position>> {
-    Ok(files::load(vfs, dir)?.unwrap_or_default().logs)
+) -> Result<BTreeMap<PartitionId, Position>, LogError> {
+    let inner_stamp = files::load_inner_stamp(vfs, dir)?;
+    Ok(load_outer(vfs, dir, inner_stamp)?.unwrap_or_default().logs)
 }
 
 /// Like [`Positions::is_older_directory`], for a store that is not open.
-pub(crate) fn is_older_directory(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
-    let stamp = files::load(vfs, dir)?.unwrap_or_default().stamp;
-    Ok(files::load_inner_stamp(vfs, dir)? < stamp)
+pub(crate) fn is_older_directory(vfs: &dyn Vfs, dir: &Path) -> Result<bool, LogError> {
+    let inner_stamp = files::load_inner_stamp(vfs, dir)?;
+    let outer = load_outer(vfs, dir, inner_stamp)?.unwrap_or_default();
+    Ok(inner_stamp < outer.stamp)
 }
 
 /// Whether the record before the position has another leader epoch. A log whose epochs cannot be

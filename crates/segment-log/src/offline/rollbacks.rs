@@ -10,7 +10,8 @@ use crate::rollback::{self, Position};
 use crate::state_files::shutdown;
 use crate::state_files::stored_logs::{STORED_LOGS, StoredLogs};
 
-const OLDER_COPY: &str = "`logs` is an older copy, so it may lack its last records";
+const OLDER_COPY: &str =
+    "`logs` is an older copy or has a corrupt `stamp`, so it may lack its last records";
 
 /// A log that lacks records which its store once had, or that is part of an older copy of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +77,10 @@ fn compare(log: &PartitionReport, position: Position) -> Option<String> {
         return None;
     }
     let committed = position.offset;
+    // Version 0.1.4 counted the truncations, and saved no epochs.
+    if committed == Offset::MAX {
+        return Some("it is a copy from before one of its truncations".to_owned());
+    }
     if log.end < committed {
         return Some(format!(
             "it ends at offset {}, but had committed records up to {committed}",

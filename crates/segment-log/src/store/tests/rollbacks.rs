@@ -284,6 +284,11 @@ fn the_files_of_the_previous_release_are_converted_once() {
         let own_count = log_dir().join("truncations");
         let one = frame::encode(FileKind::TruncationCount, &1_u64.to_be_bytes());
         vfs.write_file_atomically(&own_count, &one).unwrap();
+        let inspected = crate::inspect(&vfs, Path::new(DIR), true).unwrap();
+        let offline = crate::find_rollbacks(&vfs, Path::new(DIR), &inspected).unwrap();
+        // The log ends at offset 18, so it reaches every other position.
+        let is_reported = is_older || expected == Offset::MAX;
+        assert_eq!(!offline.is_empty(), is_reported, "{name} {value}");
         let logs = store(&vfs);
         assert_eq!(logs.committed_offsets().unwrap()[&partition()], expected);
         assert_eq!(logs.is_older_copy(), is_older, "{name} {value}");
