@@ -460,7 +460,8 @@ impl ClusterCoordinator {
                 triage::shun_leadership,
             );
         }
-        counters::check(self, local.id, &replication).await;
+        let check = || counters::check(self, local.id, &replication);
+        let local = registration::keep_during(inner, &session, local, &inventory, check).await;
         if inner.generations.recovery().accepts_loss() {
             let job = Job::new("the elections after a lost quorum");
             control.start(job, after_lost_quorum::elect_accepting_loss);

@@ -75,6 +75,41 @@ pub(super) async fn register(
     Ok(local)
 }
 
+/// Runs `work`, which needs a current registration, and returns that registration.
+///
+/// An attempt to register that was held up in the network can commit after a later one, and replace it. The
+/// replicas then wait for ever, and no heartbeat is sent yet that would reveal it. So this registers again,
+/// and repeats `work`.
+pub(super) async fn keep_during<F: Future<Output = ()>>(
+    inner: &Inner,
+    session: &BrokerSession,
+    mut local: LocalBroker,
+    inventory: &DiskInventory,
+    work: impl Fn() -> F,
+) -> LocalBroker {
+    loop {
+        tokio::select! {
+            biased;
+            () = work() => return local,
+            true = is_replaced(inner, local) => {}
+        }
+        tracing::warn!("a late request has replaced this registration; registering again");
+        local = session.register(&inventory.unclean).await;
+    }
+}
+
+/// Waits until the metadata has a later registration of this broker. Returns false if the node stops first.
+async fn is_replaced(inner: &Inner, local: LocalBroker) -> bool {
+    let mut states = inner.context.state.subscribe();
+    let epoch = |state: &ClusterState| state.broker(local.id).map(|own| own.node_epoch);
+    while epoch(&states.borrow_and_update()) <= Some(local.node_epoch) {
+        if states.changed().await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
 async fn report_rollback(
     inner: &Inner,
     rolled_back: &BTreeSet<PartitionId>,
