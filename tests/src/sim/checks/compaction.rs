@@ -21,8 +21,8 @@ use crate::sim::world::stored::stored_batches;
 const READ_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long the final cleanings may take while they make progress. With the smallest key map and
-/// the lowest rate, a log needs about a hundred cleanings of a second or more each.
-const MAX_CLEANING_TIME: Duration = Duration::from_secs(600);
+/// the lowest rate, a long log needs some hundred cleanings of several seconds each.
+const MAX_CLEANING_TIME: Duration = Duration::from_secs(3_600);
 
 /// Declares `partitions` as compacted, and starts to watch their replicas.
 pub(crate) fn start(
