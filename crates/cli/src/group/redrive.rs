@@ -171,7 +171,7 @@ fn report(sender: &Sender<'_>, from: &str, dry_run: bool, console: Console) {
         };
         if gone > 0 {
             let gone = counted(gone, "dead letter");
-            text += &format!("\nSkipped {gone} without a copy, whose record is deleted");
+            text += &format!("\nSkipped {gone} without a copy, whose record was not found");
         }
         text
     });

@@ -64,7 +64,7 @@ impl DeadLetterTopics {
     async fn write(
         &self,
         group: &str,
-        mut records: Delivery,
+        records: Delivery,
         reason: ArchiveReason,
     ) -> Result<(), String> {
         let (state, configs) = (
@@ -86,12 +86,10 @@ impl DeadLetterTopics {
         };
         self.0.node.share_groups().check_dead_letters(write)?;
         let target = self.target(name, write.creates_target).await?;
-        if config(&state, &configs, COPIES_RECORDS) == Some("false") {
-            records.batches.clear();
-        }
+        let copies = config(&state, &configs, COPIES_RECORDS) != Some("false");
         let index = records.partition.index.get() % target.partitions;
         let group = group.to_owned();
-        let build = move || letters(&group, &source, &records, reason);
+        let build = move || letters(&group, &source, &records, reason, copies);
         let io = &self.0.node.ports().io;
         let letters = crate::environment::blocking::run(io, "rivven-dead-letters", build).await;
         let letters = letters.map_err(|error| error.to_string())??;
@@ -107,12 +105,13 @@ impl DeadLetterTopics {
 }
 
 /// One letter for each offset. It has the key, the value and the headers of the record, if the
-/// batches hold that.
+/// group `copies` records and the batches hold that one.
 fn letters(
     group: &str,
     topic: &TopicName,
     records: &Delivery,
     reason: ArchiveReason,
+    copies: bool,
 ) -> Result<Vec<NewRecord>, String> {
     let partition = records.partition.index.get();
     let offsets = records.acquired.iter();
@@ -121,7 +120,13 @@ fn letters(
         offsets.map(|(at, count)| (at, (count, None))).gather();
     for bytes in &records.batches {
         let batch = RecordBatch::split_stored(&mut bytes.clone()).map_err(|e| e.to_string())?;
-        for record in record::decode(topic, partition, &batch)?.0 {
+        let decoded = match record::decode(topic, partition, &batch) {
+            Ok((decoded, _)) => decoded,
+            // A batch that cannot be read must not stop a group that wants no copy of it.
+            Err(_) if !copies => continue,
+            Err(error) => return Err(error),
+        };
+        for record in decoded {
             if let Some((_, place)) = found.get_mut(&record.offset) {
                 *place = Some(record);
             }
@@ -133,7 +138,8 @@ fn letters(
         _ => "Offset delivery count exceeded the threshold.",
     };
     let letter = |(offset, (deliveries, record)): (i64, (i16, Option<Record>))| {
-        let (key, value, mut headers) = match record {
+        let timestamp = record.as_ref().map(|it| it.timestamp);
+        let (key, value, mut headers) = match record.filter(|_| copies) {
             Some(record) => (record.key, record.value, record.headers),
             None => (None, None, Vec::new()),
         };
@@ -151,10 +157,12 @@ fn letters(
             (name, Some(Bytes::from(value)))
         };
         headers.extend(origin.map(header));
-        // A later topic of the same name has other records at these offsets.
-        let id = ("topic.id", records.partition.topic.to_string());
-        let is_bare = key.is_none() && value.is_none();
-        headers.extend(is_bare.then(|| header(id)));
+        if key.is_none() && value.is_none() {
+            // A later topic of the same name has other records at these offsets, and so has a log
+            // that has lost its tail.
+            headers.push(header(("topic.id", records.partition.topic.to_string())));
+            headers.extend(timestamp.map(|it| header(("timestamp", it.to_string()))));
+        }
         NewRecord {
             key,
             value,

@@ -85,8 +85,8 @@ final class ShareConsumers {
     }
 
     private static String showLetter(ConsumerRecord<String, String> letter) {
-        // Only rivven-node adds the topic's id, which differs between runs.
-        var headers = Arrays.stream(letter.headers().toArray()).filter(h -> h.key().startsWith("__dlq.") && !h.key().endsWith(".id")).toList();
+        // Only rivven-node adds the topic's id and the record's timestamp, which differ between runs.
+        var headers = Arrays.stream(letter.headers().toArray()).filter(h -> h.key().startsWith("__dlq.") && !h.key().matches(".*[.](id|timestamp)")).toList();
         return letter.partition() + " " + letter.key() + "=" + letter.value() + " "
             + Run.sorted(headers, h -> h.key() + "=" + new String(h.value(), StandardCharsets.UTF_8));
     }

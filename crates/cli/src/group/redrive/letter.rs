@@ -12,6 +12,8 @@ pub(super) struct Letter {
     pub(super) topic_id: Option<String>,
     pub(super) partition: i32,
     pub(super) offset: i64,
+    /// The timestamp of the record, if the letter has it.
+    timestamp: Option<i64>,
     /// The record without the headers of the letter. `None` if the letter only points at it.
     pub(super) copy: Option<Record>,
 }
@@ -34,8 +36,20 @@ impl Letter {
             topic_id: header("topic.id").map(str::to_owned),
             partition: header("partition")?.parse().ok()?,
             offset: header("offset")?.parse().ok()?,
+            timestamp: header("timestamp").and_then(|text| text.parse().ok()),
             copy: is_copy.then_some(copy),
         })
+    }
+
+    /// Whether the original had a real timestamp, and not one of the values that stand for none.
+    pub(super) fn has_timestamp(&self) -> bool {
+        self.timestamp.is_some_and(|it| it > 0)
+    }
+
+    /// Whether the record that is now at the letter's offset can be its original. A log that has
+    /// lost its tail uses the offsets again.
+    pub(super) fn points_at(&self, record: &Record) -> bool {
+        self.timestamp.is_none_or(|it| it == record.timestamp)
     }
 }
 

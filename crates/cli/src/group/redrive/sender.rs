@@ -92,8 +92,10 @@ impl<'a> Sender<'a> {
             let ids = named.parse().ok().zip(id.map(TopicId::from_bytes));
             ids.is_some_and(|(named, id)| is_same_lineage(named, id))
         };
-        let is_findable =
-            |l: &&Letter| l.copy.is_none() && l.topic_id.as_ref().is_none_or(is_origin);
+        // A promoted mirror has an unrelated id, so there only the timestamp identifies a record.
+        let is_findable = |l: &&Letter| {
+            l.copy.is_none() && (l.has_timestamp() || l.topic_id.as_ref().is_none_or(is_origin))
+        };
         (found.0).extend(letters.iter().filter(is_findable).map(|l| (l.offset, None)));
         if let Some((&first, &last)) = found.0.keys().min().zip(found.0.keys().max())
             && let Some((client, route)) = origin
@@ -106,7 +108,7 @@ impl<'a> Sender<'a> {
             consumer.run(&mut found, false)?;
         }
         let record = |l: &Letter| match is_findable(&l) {
-            true => found.0.get(&l.offset)?.clone(),
+            true => found.0.get(&l.offset)?.clone().filter(|it| l.points_at(it)),
             false => l.copy.clone(),
         };
         Ok(letters.iter().filter_map(record).collect())
