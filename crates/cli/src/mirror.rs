@@ -180,6 +180,10 @@ pub(crate) fn note_in_backup(client: &AdminClient, console: Console) {
                 output::cut(link)
             ),
         });
+        // Among them are the topics that the cut leaves out.
+        for note in &link.notes {
+            console.note(&format!("note on the mirror link {name}: {note}"));
+        }
     }
 }
 

@@ -292,3 +292,19 @@ async fn a_backup_of_a_standby_keeps_the_offsets_of_an_excluded_group() {
     ok("bucket restore --topic orders --as saved --offsets");
     assert_eq!(ok("topic consume saved --group job --count 1"), "b\n");
 }
+
+#[tokio::test]
+async fn a_backup_names_the_copies_that_the_link_has_left_behind() {
+    let folder = tempfile::tempdir().unwrap();
+    let setting = format!("bucket: {{directory: {}}}", folder.path().display());
+    let (old, new) = tokio::join!(standalone_with(""), standalone_with(&setting));
+    let ok = |line: &str| success(on(&new, line, ""));
+    success(on(&old, "topic create input output -p 1", ""));
+    ok(&format!("mirror add old --from {}", old.bootstrap()[0]));
+    ok("mirror status old --wait");
+    ok("mirror change old --topics input");
+    let backup = on(&new, "backup create", "");
+    let said = String::from_utf8_lossy(&backup.stderr);
+    assert!(said.contains("no longer selects them: output"), "{said}");
+    success(backup);
+}
