@@ -130,7 +130,7 @@ impl ShareService {
         let service = self.clone();
         let leader = self.leader.run_with(dead_letters);
         async move {
-            let reminders = reminders::run(&service.store, &service.leader);
+            let reminders = service.run_reminders();
             tokio::join!(service.store.coordinator.run(), leader, reminders);
         }
     }

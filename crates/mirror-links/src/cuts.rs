@@ -5,15 +5,17 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use rivven_consumer_groups::GroupsState;
 use rivven_core_types::{
     BrokerId, Gather as _, LeaderEpoch, LogIndex, Offset, PartitionId, TopicId, wire,
 };
 use rivven_isr::ExportRequest;
 use rivven_metadata::{ClusterState, CutLog, LinkCut};
 use rivven_mirror::{Cut, CutPoint, Group, GroupKind, MirrorError, Offsets};
+use rivven_share_groups::ShareState;
 use serde::{Deserialize, Serialize};
 
-use crate::host::{Node, Pause};
+use crate::host::Node;
 use crate::messages::Request;
 use crate::peers::ask_each;
 use crate::shared::{Result, Shared, catch_up};
@@ -201,13 +203,23 @@ pub(crate) async fn take(node: &Node) -> Result<OfferedCut> {
         .await;
         Some((pause, state, ends))
     });
-    let Ok(Some((pause, state, ends))) = paused.await else {
+    let Ok(Some((pause, state, mut ends))) = paused.await else {
         *next = node.clock().now() + SPACING_AFTER_FAILURE;
         return Err(MirrorError::new(NO_PAUSE));
     };
+    let (consumers, shares) = pause();
+    // A queue that awaits its check may be beyond a lost tail. A later cut has that log.
+    for (_, group) in shares.groups() {
+        for (id, _) in group.partitions() {
+            let awaits_check = |log: &LedEnds| group.awaits_check(id, log.leader_epoch);
+            if ends.get(&id).is_some_and(awaits_check) {
+                ends.remove(&id);
+            }
+        }
+    }
     let mut cut = OfferedCut {
         topics: BTreeMap::new(),
-        groups: groups_of(pause),
+        groups: groups_of(&state, &consumers, &shares),
     };
     // Another coordinator would have written markers meanwhile.
     let has_led = node.confirm_transactions().await.is_ok() && node.leading_term().await == term;
@@ -232,9 +244,11 @@ pub(crate) async fn take(node: &Node) -> Result<OfferedCut> {
     Ok(cut)
 }
 
-/// Ends the pause first.
-fn groups_of(pause: Pause<'_>) -> Vec<OfferedGroup> {
-    let (consumers, shares) = pause();
+fn groups_of(
+    state: &ClusterState,
+    consumers: &GroupsState,
+    shares: &ShareState,
+) -> Vec<OfferedGroup> {
     let consumers = consumers.groups().map(|group| OfferedGroup {
         name: group.id().as_str().to_owned(),
         is_share: false,
@@ -244,14 +258,15 @@ fn groups_of(pause: Pause<'_>) -> Vec<OfferedGroup> {
                 .map(|(id, it)| (*id, it.offset, it.metadata.to_string())),
         ),
     });
-    let shares = shares.groups().map(|(name, group)| OfferedGroup {
-        name: name.to_owned(),
-        is_share: true,
-        offsets: Vec::from_iter(
-            group
-                .partitions()
-                .map(|(id, it)| (id, it.start(), String::new())),
-        ),
+    let count = |topic| state.topic_by_id(&topic).map_or(0, |it| it.partitions);
+    let shares = shares.groups().map(|(name, group)| {
+        let stored = group.partitions().map(|(id, it)| (id, it.start()));
+        let starts = stored.chain(group.added_partitions(count).map(|id| (id, 0)));
+        OfferedGroup {
+            name: name.to_owned(),
+            is_share: true,
+            offsets: Vec::from_iter(starts.map(|(id, start)| (id, start, String::new()))),
+        }
     });
     consumers.chain(shares).collect()
 }

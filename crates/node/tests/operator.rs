@@ -38,6 +38,8 @@ mod faults;
 mod mirror;
 #[path = "operator/page.rs"]
 mod page;
+#[path = "operator/queue_copies.rs"]
+mod queue_copies;
 #[path = "operator/queues.rs"]
 mod queues;
 #[path = "operator/reference.rs"]

@@ -190,7 +190,12 @@ impl ShareCoordinator {
             "a member with its subscription may take 256 KiB",
         )?;
         if epoch == Heartbeat::LEAVE {
-            self.act(&id, Action::Leave(member.id)).await?;
+            // One of its topics may have been created since its last heartbeat.
+            let state = self.state();
+            let known = state.group(&id).and_then(|it| it.members.get(&member.id));
+            let topics = known.map_or(&[][..], |known| &known.topics);
+            self.act_and_subscribe(&id, Some(Action::Leave(member.id)), topics)
+                .await?;
             return Ok(HeartbeatResponse {
                 epoch,
                 interval: Duration::ZERO,
@@ -328,6 +333,43 @@ impl ShareCoordinator {
             "a deletion may name 100,000 topics",
         )?;
         self.act(group, Action::DeleteOffsets(topics)).await
+    }
+
+    /// Forgets the progress in these partitions. The other partitions of their topics keep only their
+    /// start offsets. The group must have no members, and no node may run version 0.1.4.
+    pub async fn delete_partition_offsets(
+        &self,
+        group: &str,
+        partitions: &BTreeSet<PartitionId>,
+    ) -> Result<(), ShareError> {
+        let state = self.state();
+        let old = state.group(group).ok_or(ShareError::GroupNotFound)?;
+        let topics: BTreeSet<_> = partitions.iter().map(|id| id.topic).gather();
+        let mut starts = Vec::new();
+        let mut counts = BTreeSet::new();
+        for (id, progress) in old.partitions() {
+            if topics.contains(&id.topic) && !partitions.contains(&id) {
+                starts.push((id, progress.start(), progress.last_epoch()));
+                counts.extend(old.topics.get(&id.topic).map(|count| (id.topic, *count)));
+            }
+        }
+        require(
+            topics.len() + starts.len() <= MAX_ITEMS,
+            "a deletion may affect 100,000 partitions",
+        )?;
+        if !starts.is_empty() {
+            // Near the size limit, the deletion would succeed and the reset would not.
+            state.admit(1, self.driver.access(|service| service.terms), true)?;
+        }
+        // The log only has a deletion of whole topics. These are one entry, so a crash cannot separate them.
+        let actions = [
+            Action::DeleteOffsets(Vec::from_iter(topics)),
+            Action::ResetInEpochs(starts),
+            Action::Subscribe(Vec::from_iter(counts)),
+        ];
+        let ops = actions.map(|action| (group.to_owned(), action));
+        let results = self.commit(ops.into()).await?;
+        results.into_iter().try_for_each(|result| result.map(drop))
     }
 
     /// Deletes a group without members.

@@ -110,6 +110,34 @@ impl ShareGroup {
         ))
     }
 
+    /// The partitions that were created after the group had subscribed to their topic, and that have
+    /// no start offset yet. The group will read them from offset 0, so a copy of its progress must
+    /// include them. `count` returns the present number of a topic's partitions.
+    pub fn added_partitions(
+        &self,
+        count: impl Fn(TopicId) -> u32,
+    ) -> impl Iterator<Item = PartitionId> {
+        let added = self.topics.iter().flat_map(move |(&topic, &first)| {
+            (first..count(topic)).map(move |index| PartitionId::new(topic, index))
+        });
+        added.filter(|id| self.partition(*id).is_none())
+    }
+
+    /// Whether the leader of `epoch` has yet to compare the stored progress with its log, which may
+    /// have lost its tail. [Resuming](crate::ShareLeader::resume) the partition there does that.
+    /// Progress without a leader epoch awaits one too, because it could not notice a later loss.
+    #[cfg(feature = "tokio")]
+    pub fn awaits_check(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
+        let Some(record) = self.partitions.get(&id) else {
+            return false;
+        };
+        let last_read = record.progress.as_ref().map(Progress::last_epoch);
+        let is_claimed = record.leader.is_some_and(|(_, claimed)| claimed == epoch);
+        // A leader makes the comparison between its claim and its first write.
+        let is_compared = is_claimed && record.sequence > 0;
+        last_read.is_some_and(|last| last != Some(epoch)) && !is_compared
+    }
+
     /// How many records were delivered again or given up, in all partitions.
     pub fn counts(&self) -> RecordCounts {
         let counts = self.partitions.values().map(|record| record.tally.total());

@@ -107,6 +107,7 @@ impl ShareLeader {
 
     /// Loads a group's window without a fetch, if this node leads the partition. Call it while the stored progress
     /// [awaits dead letters](crate::Progress::awaits_dead_letters), so that a new leader stores them without any member.
+    /// Call it too while the progress [awaits a check](crate::ShareGroup::awaits_check).
     pub fn resume(&self, group: &str, partition: PartitionId) {
         let Ok(epoch) = self.0.logs.leader_epoch(partition) else {
             return;

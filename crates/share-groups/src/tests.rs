@@ -108,7 +108,8 @@ impl Proposer for Cluster {
 
 impl ShareCatalog for Cluster {
     fn topic(&self, name: &str) -> Option<(TopicId, u32)> {
-        Some((TOPIC, name.parse().ok()?))
+        let count = name.parse().ok()?;
+        self.has_topic(TOPIC).then_some((TOPIC, count))
     }
 
     fn settings(&self, _: &str) -> ShareSettings {

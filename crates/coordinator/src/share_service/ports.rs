@@ -13,7 +13,7 @@ use rivven_isr::{
     FetchPartition, OffsetRequest, OffsetTarget, ReadRequest, ReadResult, ReplicationError,
     ReplicationManager,
 };
-use rivven_metadata::{ConfigResource, MetadataLevel};
+use rivven_metadata::{ClusterState, ConfigResource, MetadataLevel};
 use rivven_raft_store::RaftHandle;
 use rivven_share_groups::{
     LogRead, LogReader, PartitionLogs, Position, ShareCatalog, ShareError, ShareSettings,
@@ -133,6 +133,12 @@ impl Logs {
     }
 }
 
+/// Such a log is still incomplete. A group that looked at it would take that for a lost tail, and go back.
+pub(super) fn is_being_restored(cluster: &ClusterState, id: PartitionId) -> bool {
+    let in_bucket = cluster.bucket().partition(id);
+    in_bucket.is_some_and(|it| it.download.is_some())
+}
+
 fn refusal(error: ReplicationError) -> ShareError {
     match error {
         ReplicationError::OffsetOutOfRange { .. } => ShareError::OffsetOutOfRange,
@@ -171,7 +177,7 @@ impl PartitionLogs for Logs {
         let state = cluster
             .partition(&partition)
             .ok_or(ShareError::UnknownPartition)?;
-        (state.leader == Some(own))
+        (state.leader == Some(own) && !is_being_restored(&cluster, partition))
             .then_some(state.leader_epoch)
             .ok_or(ShareError::NotLeader)
     }

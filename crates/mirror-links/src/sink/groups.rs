@@ -269,7 +269,12 @@ pub(super) async fn delete_offsets(sink: &NodeSink, groups: Vec<Group>) -> Resul
         let local = group.offsets.keys().map(|id| sink.local_id(&state, *id));
         let partitions: Vec<PartitionId> = local.collect::<Result<_>>()?;
         if group.kind == GroupKind::Share {
-            delete_queues(node, &group.name, &partitions).await?;
+            let partitions: BTreeSet<_> = partitions.into_iter().gather();
+            node.share_coordinator()
+                .await?
+                .delete_partition_offsets(&group.name, &partitions)
+                .await
+                .map_err(MirrorError::new)?;
             continue;
         }
         let Some(here) = consumers
@@ -286,23 +291,6 @@ pub(super) async fn delete_offsets(sink: &NodeSink, groups: Vec<Group>) -> Resul
         node.propose_to_groups(removal).await?;
     }
     Ok(())
-}
-
-/// A share group forgets whole topics, so one of which it keeps a partition stays.
-async fn delete_queues(node: &Node, name: &str, partitions: &[PartitionId]) -> Result<()> {
-    let shares = node.applied_shares();
-    let kept = shares
-        .group(name)
-        .into_iter()
-        .flat_map(|group| group.partitions());
-    let kept = Vec::from_iter(kept.map(|(id, _)| id).filter(|id| !partitions.contains(id)));
-    let mut topics = Vec::from_iter(partitions.iter().map(|id| id.topic));
-    topics.dedup();
-    topics.retain(|topic| kept.iter().all(|id| id.topic != *topic));
-    if topics.is_empty() {
-        return Ok(());
-    }
-    forget_queues(node, name, topics).await
 }
 
 pub(super) async fn forget_queues(node: &Node, name: &str, topics: Vec<TopicId>) -> Result<()> {

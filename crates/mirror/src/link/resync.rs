@@ -119,7 +119,10 @@ pub(super) async fn resync(
     let mut queues = Vec::new();
     let mut highest = end;
     for group in sink.groups().await? {
-        if group.offsets.get(&id).is_some_and(|offset| end < *offset) {
+        // A share group may have finished records beyond its offset. A commit forgets those.
+        let offset = group.offsets.get(&id);
+        let reached = group.finished_to.get(&id).or(offset);
+        if let Some(&reached) = reached.filter(|reached| end < **reached) {
             if group.has_members {
                 let reason = format!(
                     "the group {} reads this partition in the target cluster; stop it",
@@ -134,8 +137,8 @@ pub(super) async fn resync(
             if group.kind == GroupKind::Share && end < limit {
                 queues.push(Group::new(&group.name, group.kind, [(id, kept)].into()));
             }
-            if group.offsets.get(&id) > Some(&limit) {
-                rewound.push(kept_offsets::lowered(group, id, limit));
+            if limit < reached {
+                rewound.push(kept_offsets::lowered(group, id, kept));
             }
         }
     }

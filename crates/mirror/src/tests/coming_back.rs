@@ -222,6 +222,27 @@ fn a_moved_group_goes_back_if_the_source_loses_its_records_during_a_resync() {
 }
 
 #[test]
+fn a_resync_makes_a_queue_forget_the_removed_records_that_it_has_finished() {
+    let w = World::new();
+    for key in 0..10 {
+        w.write(TABLE, keyed(key, Some("a")));
+    }
+    let mut link = w.start();
+    link.settle();
+    w.sink.put_group(Group {
+        kind: GroupKind::Share,
+        finished_to: [(TABLE, at(10))].into(),
+        ..moved("queue", TABLE, 0)
+    });
+    w.source.elect(TABLE, at(6)).unwrap();
+    link.settle();
+    run(link.link.resync("table", 0)).unwrap();
+    let groups = run(w.sink.groups()).unwrap();
+    assert_eq!(groups[0].offsets[&TABLE], at(0));
+    assert!(groups[0].finished_to.is_empty());
+}
+
+#[test]
 fn a_group_that_cannot_go_back_holds_up_a_failover_but_no_other_group() {
     let w = World::new();
     for key in 0..6 {

@@ -14,7 +14,7 @@ use crate::transactions::served;
 
 const ROLLED_BACK: &str = r#"notice{cause="logs_rolled_back""#;
 
-fn backup(action: &str, backup: &Path, (flag, place): (&str, &Path)) -> Output {
+pub(crate) fn backup(action: &str, backup: &Path, (flag, place): (&str, &Path)) -> Output {
     let mut command = Command::new(NODE);
     command.args(["backup", action]).arg(backup);
     run(command.arg(flag).arg(place), b"")
@@ -27,7 +27,7 @@ fn verify(backups: &[PathBuf]) -> Output {
     )
 }
 
-fn only_log(data_dir: &Path) -> PathBuf {
+pub(crate) fn only_log(data_dir: &Path) -> PathBuf {
     let entries = fs::read_dir(data_dir.join("logs")).unwrap();
     let mut paths = entries.map(|entry| entry.unwrap().path());
     paths.find(|path| path.join("meta").exists()).unwrap()

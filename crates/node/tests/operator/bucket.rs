@@ -163,7 +163,7 @@ async fn local_records_are_uploaded_again_after_damage_and_after_the_loss_of_the
     );
 }
 
-fn files(bucket: &Path, pattern: &str) -> Vec<String> {
+pub(crate) fn files(bucket: &Path, pattern: &str) -> Vec<String> {
     let mut find = std::process::Command::new("find");
     find.arg(bucket).args(["-type", "f", "-path", pattern]);
     let mut names = Vec::from_iter(success(find.output().unwrap()).lines().map(str::to_owned));

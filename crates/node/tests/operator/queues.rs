@@ -9,10 +9,18 @@ use crate::admin_http::standalone_with;
 use crate::topics::{LIMIT, NODE, assert_fails, run, success};
 use crate::transactions::{command, create_topic, served};
 
+pub(crate) async fn join(client: &KafkaClient, id: &str) -> (ShareMember, String) {
+    join_partition(client, id, 0).await
+}
+
 /// Joins, and returns the first delivery as values with their counts.
-async fn join(client: &KafkaClient, id: &str) -> (ShareMember, String) {
+pub(crate) async fn join_partition(
+    client: &KafkaClient,
+    id: &str,
+    partition: u32,
+) -> (ShareMember, String) {
     let attempt = async || {
-        let mut member = ShareMember::join(client, ("workers", id), ("orders", 0))
+        let mut member = ShareMember::join(client, ("workers", id), ("orders", partition))
             .await
             .ok()?;
         let held = member.fetch().await.ok().filter(|held| !held.is_empty())?;

@@ -291,7 +291,12 @@ impl ShareState {
         }
     }
 
-    fn admit(&self, growth: usize, terms: Terms, is_new: bool) -> Result<(), ShareError> {
+    pub(crate) fn admit(
+        &self,
+        growth: usize,
+        terms: Terms,
+        is_new: bool,
+    ) -> Result<(), ShareError> {
         let reserved = if is_new {
             terms.max_bytes / RESERVED_SHARE
         } else {

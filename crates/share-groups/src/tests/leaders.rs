@@ -126,6 +126,24 @@ async fn records_that_replace_a_lost_tail_are_delivered() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_resumed_partition_goes_back_without_a_fetch_and_is_checked_once_in_each_epoch() {
+    let world = World::new().await;
+    let group = || world.coordinator.state().group("g").unwrap().clone();
+    let awaits_check = |epoch| group().awaits_check(partition(), LeaderEpoch::new(epoch));
+    assert!(awaits_check(1), "the reset has stored no epoch");
+    let old = world.leader(1, &[1; 4]).0.session("g");
+    assert_eq!(fetch(&old, 9).await, [(0, 4, 1)]);
+    say(&old, 0..4, Accept).await.unwrap();
+    assert_eq!([1, 2].map(awaits_check), [false, true]);
+
+    let (new, _) = world.leader(2, &[1, 1, 2, 2, 2]);
+    new.resume("g", partition());
+    pass(SECOND).await;
+    assert_eq!(group().partition(partition()).unwrap().0.start(), 2);
+    assert_eq!([2, 3].map(awaits_check), [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn waiting_members_are_served_in_turn_by_appends_closes_and_timeouts() {
     let world = World::new().await;
     let (leader, broker) = world.leader(1, &[]);

@@ -72,3 +72,46 @@ async fn a_partition_that_is_added_after_the_subscription_starts_at_its_first_re
     let deliveries: Vec<_> = deliveries.iter().map(shown).collect();
     assert_eq!(deliveries, [(2, vec![(0, 4, 1)])]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_topic_that_is_created_just_before_its_subscriber_leaves_is_read_from_its_beginning() {
+    let world = World::new().await;
+    world.cluster.is_upgraded.store(true, Relaxed);
+    world.cluster.is_deleted.store(true, Relaxed);
+    world.join("new", "m", "1").await.unwrap();
+    world.cluster.is_deleted.store(false, Relaxed);
+    let leave = Heartbeat::new("new", "m", Heartbeat::LEAVE);
+    world.coordinator.heartbeat(leave).await.unwrap();
+    world.join("new", "next", "1").await.unwrap();
+    let session = world.leader(1, &[1; 4]).0.session("new");
+    assert_eq!(fetch(&session, 9).await, [(0, 4, 1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_forgets_single_partitions_and_keeps_the_others_of_their_topic() {
+    let world = World::new().await;
+    world.cluster.is_upgraded.store(true, Relaxed);
+    let id = |index| PartitionId::new(TOPIC, index);
+    let coordinator = &world.coordinator;
+    let offsets = vec![(id(0), 3), (id(1), 5)];
+    coordinator.reset_offsets("g", offsets).await.unwrap();
+    let forget = async || {
+        let partitions = [id(1)].into();
+        coordinator.delete_partition_offsets("g", &partitions).await
+    };
+    let group = || coordinator.state().group("g").unwrap().clone();
+    let starts = || Vec::from_iter(group().partitions().map(|(id, it)| (id, it.start())));
+
+    world.join("g", "m", "2").await.unwrap();
+    assert_eq!(forget().await, Err(ShareError::NonEmptyGroup));
+    assert_eq!(starts(), [(id(0), 3), (id(1), 5)]);
+    let leave = Heartbeat::new("g", "m", Heartbeat::LEAVE);
+    coordinator.heartbeat(leave).await.unwrap();
+    coordinator.set_state_limit(1, 0);
+    assert_eq!(forget().await, Err(ShareError::OverBudget));
+    assert_eq!(starts(), [(id(0), 3), (id(1), 5)]);
+    coordinator.set_state_limit(1 << 20, 0);
+    forget().await.unwrap();
+    assert_eq!(starts(), [(id(0), 3)]);
+    assert_eq!(Vec::from_iter(group().added_partitions(|_| 3)), [id(2)]);
+}

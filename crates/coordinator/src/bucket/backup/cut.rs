@@ -73,6 +73,8 @@ fn of_cluster(node: &ClusterCoordinator, term: Term) -> BoxFuture<'_, Result<Mom
     Box::pin(async move {
         // This is also a rehearsal, so that a node that is down holds up no transaction.
         let starts = collect(node, &node.cluster_state()).await?;
+        let queues = node.share_groups();
+        queues.read_checked(|_| true).await.map_err(failed)?;
         let transactions = node.transactions();
         let paused = async {
             let pause = transactions
@@ -97,6 +99,13 @@ fn of_cluster(node: &ClusterCoordinator, term: Term) -> BoxFuture<'_, Result<Mom
         };
         let moment = tokio::time::timeout(node.config().raft.deadline(MAX_PAUSE), paused).await;
         let mut moment = moment.map_err(|_| failed("the leaders have not responded in time"))??;
+        // A restored log has other leader epochs, so its queues could no longer notice a lost tail.
+        let checks = queues.request_checks(&moment.shares, &moment.state, &|_| true);
+        if checks.await {
+            return Err(failed(
+                "a leader has not yet compared a share group with its log",
+            ));
+        }
         super::mirrors::go_to_cuts(node, &mut moment).await?;
         // Another coordinator would have written markers meanwhile.
         let has_led = transactions.read().await.is_ok() && leading_term(node).await == Some(term);

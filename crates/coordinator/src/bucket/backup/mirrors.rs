@@ -59,7 +59,13 @@ pub(super) async fn go_to_cuts(node: &ClusterCoordinator, moment: &mut Moment) -
                 named(&moment.state, *id)
             )));
         }
-        cut.end = cut.end.min(whole.end);
+        if cut.end < whole.end {
+            return Err(failed(format!(
+                "{} has lost records of the cut of its mirror link; wait until the link has caught up, or fail over",
+                named(&moment.state, *id)
+            )));
+        }
+        cut.end = whole.end;
         cut.stable = cut.stable.min(whole.stable);
         cut.start = cut.start.min(cut.end);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rivven_core_types::{Bytes, Gather as _, PartitionId, ProducerId, TopicId, wire};
+use rivven_core_types::{Bytes, EpochEnd, Gather as _, PartitionId, ProducerId, TopicId, wire};
 use rivven_metadata::security::{Acl, QuotaChange, ScramCredential};
 use rivven_metadata::{ClusterState, ConfigResource, Configs};
 use rivven_mirror_links::Moves;
@@ -66,14 +66,12 @@ impl SavedState {
                 .map(|(id, committed)| (*id, committed.offset, committed.metadata.to_string()));
             (group.id().as_str().to_owned(), offsets.collect())
         });
+        let count = |topic| state.topic_by_id(&topic).map_or(0, |it| it.partitions);
         let queues = moment.shares.groups().map(|(name, group)| {
-            (
-                name.to_owned(),
-                group
-                    .partitions()
-                    .map(|(id, progress)| (id, progress.clone()))
-                    .collect(),
-            )
+            let stored = group.partitions().map(|(id, it)| (id, it.clone()));
+            let added = group.added_partitions(count);
+            let all = stored.chain(added.map(|id| (id, Progress::at(0))));
+            (name.to_owned(), all.collect())
         });
         let mut saved = Self {
             next_producer_id: state.next_producer_id(),
@@ -84,7 +82,28 @@ impl SavedState {
             rules,
         };
         saved.go_back_in_mirrors(moment);
+        saved.stay_within_mirrors(moment);
         Ok(saved)
+    }
+
+    /// A mirror can be shorter than its offsets while its link copies records again. Nothing does that after a
+    /// restore, so the groups would skip the new records at those offsets.
+    fn stay_within_mirrors(&mut self, moment: &Moment) {
+        let end_of = |id: &PartitionId| {
+            let is_mirror = moment.state.mirrors().is_read_only(id.topic);
+            Some(moment.cuts.get(id).filter(|_| is_mirror)?.end)
+        };
+        for (id, offset, _) in self.groups.values_mut().flatten() {
+            if let Some(end) = end_of(id) {
+                *offset = end.get().min(*offset);
+            }
+        }
+        for (id, progress) in self.queues.values_mut().flatten() {
+            if let Some(end) = end_of(id) {
+                let epoch = progress.last_epoch().unwrap_or_default();
+                progress.reconcile(EpochEnd { epoch, end });
+            }
+        }
     }
 
     /// Gives the groups the offsets of the links' cuts, at which the backup has the mirror topics. A group that

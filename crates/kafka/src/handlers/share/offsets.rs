@@ -55,9 +55,25 @@ fn write_topic(out: &mut Writer, name: &str, found: &Found) {
         .raw(&existing(found).map_or([0; 16], |topic| *topic.id.as_bytes()));
 }
 
-/// The topics in which the group has a start offset, and which the client may describe.
+/// The partitions that the group will read from their beginning, although it has no start offset there yet.
+fn added(group: &ShareGroup, cluster: &ClusterSnapshot) -> BTreeSet<PartitionId> {
+    let count = |id| {
+        let count = cluster.topic_by_id(&id).map(|it| it.partitions.len());
+        count.and_then(|it| it.try_into().ok()).unwrap_or(0)
+    };
+    group.added_partitions(count).gather()
+}
+
+/// The partitions in which it is settled where the group goes on, in order.
+fn positioned(group: &ShareGroup, cluster: &ClusterSnapshot) -> Vec<PartitionId> {
+    let mut all = added(group, cluster);
+    all.extend(group.partitions().map(|(id, _)| id));
+    Vec::from_iter(all)
+}
+
+/// The topics in which the group has a position, and which the client may describe.
 fn topics_of(group: &ShareGroup, cluster: &ClusterSnapshot, rights: &Rights) -> Topics<i32> {
-    let partitions: Vec<_> = group.partitions().map(|(id, _)| id).collect();
+    let partitions = positioned(group, cluster);
     let topics = partitions
         .chunk_by(|a, b| a.topic == b.topic)
         .filter_map(|run| {
@@ -106,7 +122,9 @@ pub(in crate::handlers) async fn describe(
     call: Call,
     mut request: DescribeOffsetsRequest,
 ) -> Handled {
-    let state = async { service(&context)?.read().await }.await;
+    let wanted: BTreeSet<&str> = request.iter().map(|(id, _)| id.as_str()).gather();
+    let is_wanted = |id: &str| wanted.contains(id);
+    let state = async { service(&context)?.read_checked(is_wanted).await }.await;
     let (rights, cluster) = (context.rights(call), context.broker.cluster());
     // Drop repeated requests for all offsets of a group, because each response may take megabytes.
     let mut seen = BTreeSet::new();
@@ -134,6 +152,12 @@ pub(in crate::handlers) async fn describe(
         out.not_throttled().structs(groups, |out, (found, id)| {
             let error = found.as_ref().err().cloned();
             let (topics, group) = found.unwrap_or_default();
+            let added = added(&group, &cluster);
+            let beginning = Progress::at(0);
+            let position = |id| {
+                let first = added.contains(&id).then_some((&beginning, None));
+                group.partition(id).or(first)
+            };
             out.string(&id).structs(topics, |out, (name, indexes)| {
                 let found = find(&cluster, &rights, Operation::Describe, &name);
                 write_topic(out, &name, &found);
@@ -141,7 +165,7 @@ pub(in crate::handlers) async fn describe(
                 for index in indexes {
                     let stored = partition(&found, index)
                         .ok()
-                        .and_then(|p| Some((p, group.partition(p)?)));
+                        .and_then(|p| Some((p, position(p)?)));
                     let (start, epoch, lag) =
                         stored.map_or((-1, -1, -1), |(p, (progress, epoch))| {
                             let lag = logs.get(&p).map_or(-1, |log| lag(progress, log));
@@ -242,7 +266,8 @@ pub(in crate::handlers) async fn delete(
                 .group(&group)
                 .cloned()
                 .unwrap_or_default();
-            let stored: BTreeSet<TopicId> = stored.partitions().map(|(id, _)| id.topic).gather();
+            let stored = positioned(&stored, &cluster);
+            let stored: BTreeSet<TopicId> = stored.iter().map(|id| id.topic).gather();
             let mut ids = Vec::new();
             for topic in all.iter_mut().flatten() {
                 topic.take_if(|topic| !stored.contains(&topic.id));
