@@ -1,6 +1,7 @@
 //! Runs share groups in a node: their coordinator on the leader of Raft group 1, and their windows on
 //! the partitions' leaders.
 
+mod checks;
 mod guard;
 mod ports;
 mod reminders;

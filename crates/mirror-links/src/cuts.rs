@@ -260,12 +260,11 @@ fn groups_of(
     });
     let count = |topic| state.topic_by_id(&topic).map_or(0, |it| it.partitions);
     let shares = shares.groups().map(|(name, group)| {
-        let stored = group.partitions().map(|(id, it)| (id, it.start()));
-        let starts = stored.chain(group.added_partitions(count).map(|id| (id, 0)));
+        let positions = group.positions(count).into_iter();
         OfferedGroup {
             name: name.to_owned(),
             is_share: true,
-            offsets: Vec::from_iter(starts.map(|(id, start)| (id, start, String::new()))),
+            offsets: Vec::from_iter(positions.map(|(id, it)| (id, it.start(), String::new()))),
         }
     });
     consumers.chain(shares).collect()

@@ -1,5 +1,6 @@
 //! The replicated state of one share group, and its assignment.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use rivven_core_types::{LeaderEpoch, PartitionId, TopicId};
@@ -110,17 +111,25 @@ impl ShareGroup {
         ))
     }
 
-    /// The partitions that were created after the group had subscribed to their topic, and that have
-    /// no start offset yet. The group will read them from offset 0, so a copy of its progress must
-    /// include them. `count` returns the present number of a topic's partitions.
-    pub fn added_partitions(
-        &self,
-        count: impl Fn(TopicId) -> u32,
-    ) -> impl Iterator<Item = PartitionId> {
-        let added = self.topics.iter().flat_map(move |(&topic, &first)| {
-            (first..count(topic)).map(move |index| PartitionId::new(topic, index))
-        });
-        added.filter(|id| self.partition(*id).is_none())
+    /// Where the group goes on, in each partition in which that is settled. Use it to copy a group.
+    ///
+    /// Unlike [`Self::partitions`], it includes those that were created after the group had subscribed
+    /// to their topic, which it will read from offset 0. `count` returns the present number of a
+    /// topic's partitions.
+    pub fn positions(&self, count: impl Fn(TopicId) -> u32) -> BTreeMap<PartitionId, &Progress> {
+        static BEGINNING: Progress = Progress {
+            start: 0,
+            runs: Vec::new(),
+            epochs: Vec::new(),
+        };
+        let mut positions = BTreeMap::new();
+        for (&topic, &first) in &self.topics {
+            for index in first..count(topic) {
+                positions.insert(PartitionId::new(topic, index), &BEGINNING);
+            }
+        }
+        positions.extend(self.partitions());
+        positions
     }
 
     /// Whether the leader of `epoch` has yet to compare the stored progress with its log, which may

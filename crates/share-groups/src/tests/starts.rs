@@ -113,5 +113,10 @@ async fn a_group_forgets_single_partitions_and_keeps_the_others_of_their_topic()
     coordinator.set_state_limit(1 << 20, 0);
     forget().await.unwrap();
     assert_eq!(starts(), [(id(0), 3)]);
-    assert_eq!(Vec::from_iter(group().added_partitions(|_| 3)), [id(2)]);
+    let group = group();
+    let positions = group.positions(|_| 3).into_iter();
+    assert_eq!(
+        Vec::from_iter(positions.map(|(id, it)| (id, it.start()))),
+        [(id(0), 3), (id(2), 0)]
+    );
 }

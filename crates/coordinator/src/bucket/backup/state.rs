@@ -68,9 +68,8 @@ impl SavedState {
         });
         let count = |topic| state.topic_by_id(&topic).map_or(0, |it| it.partitions);
         let queues = moment.shares.groups().map(|(name, group)| {
-            let stored = group.partitions().map(|(id, it)| (id, it.clone()));
-            let added = group.added_partitions(count);
-            let all = stored.chain(added.map(|id| (id, Progress::at(0))));
+            let positions = group.positions(count).into_iter();
+            let all = positions.map(|(id, it)| (id, it.clone()));
             (name.to_owned(), all.collect())
         });
         let mut saved = Self {

@@ -55,25 +55,19 @@ fn write_topic(out: &mut Writer, name: &str, found: &Found) {
         .raw(&existing(found).map_or([0; 16], |topic| *topic.id.as_bytes()));
 }
 
-/// The partitions that the group will read from their beginning, although it has no start offset there yet.
-fn added(group: &ShareGroup, cluster: &ClusterSnapshot) -> BTreeSet<PartitionId> {
-    let count = |id| {
+fn positions<'a>(
+    group: &'a ShareGroup,
+    cluster: &ClusterSnapshot,
+) -> BTreeMap<PartitionId, &'a Progress> {
+    group.positions(|id| {
         let count = cluster.topic_by_id(&id).map(|it| it.partitions.len());
         count.and_then(|it| it.try_into().ok()).unwrap_or(0)
-    };
-    group.added_partitions(count).gather()
-}
-
-/// The partitions in which it is settled where the group goes on, in order.
-fn positioned(group: &ShareGroup, cluster: &ClusterSnapshot) -> Vec<PartitionId> {
-    let mut all = added(group, cluster);
-    all.extend(group.partitions().map(|(id, _)| id));
-    Vec::from_iter(all)
+    })
 }
 
 /// The topics in which the group has a position, and which the client may describe.
 fn topics_of(group: &ShareGroup, cluster: &ClusterSnapshot, rights: &Rights) -> Topics<i32> {
-    let partitions = positioned(group, cluster);
+    let partitions = Vec::from_iter(positions(group, cluster).into_keys());
     let topics = partitions
         .chunk_by(|a, b| a.topic == b.topic)
         .filter_map(|run| {
@@ -152,11 +146,10 @@ pub(in crate::handlers) async fn describe(
         out.not_throttled().structs(groups, |out, (found, id)| {
             let error = found.as_ref().err().cloned();
             let (topics, group) = found.unwrap_or_default();
-            let added = added(&group, &cluster);
-            let beginning = Progress::at(0);
+            let positions = positions(&group, &cluster);
             let position = |id| {
-                let first = added.contains(&id).then_some((&beginning, None));
-                group.partition(id).or(first)
+                let epoch = group.partition(id).and_then(|(_, epoch)| epoch);
+                Some((*positions.get(&id)?, epoch))
             };
             out.string(&id).structs(topics, |out, (name, indexes)| {
                 let found = find(&cluster, &rights, Operation::Describe, &name);
@@ -266,8 +259,8 @@ pub(in crate::handlers) async fn delete(
                 .group(&group)
                 .cloned()
                 .unwrap_or_default();
-            let stored = positioned(&stored, &cluster);
-            let stored: BTreeSet<TopicId> = stored.iter().map(|id| id.topic).gather();
+            let stored = positions(&stored, &cluster);
+            let stored: BTreeSet<TopicId> = stored.keys().map(|id| id.topic).gather();
             let mut ids = Vec::new();
             for topic in all.iter_mut().flatten() {
                 topic.take_if(|topic| !stored.contains(&topic.id));
