@@ -1,6 +1,6 @@
 //! Takes this cluster's cuts for the links of others, and reports those of its own links.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use rivven_core_types::{
     BrokerId, Gather as _, LeaderEpoch, LogIndex, Offset, PartitionId, TopicId, wire,
 };
 use rivven_isr::ExportRequest;
-use rivven_metadata::{ClusterState, CutLog, LinkCut};
+use rivven_metadata::{ClusterState, CutLog, CutOffset, LinkCut};
 use rivven_mirror::{Cut, CutPoint, Group, GroupKind, MirrorError, Offsets};
 use rivven_share_groups::ShareState;
 use serde::{Deserialize, Serialize};
@@ -280,6 +280,38 @@ pub(crate) fn logs_of(
         .topics_of(link)
         .flat_map(|(topic, _)| mirrors.partitions_of(topic));
     partitions.filter_map(|(id, _)| Some((id, mirrors.cut_log(id)?)))
+}
+
+/// The groups' offsets in a mirror topic at its link's cut, by partition and group.
+///
+/// A queue that read the topic then starts at 0 in each partition that was empty, or did not exist yet.
+pub fn offsets_at_cut(
+    state: &ClusterState,
+    topic: TopicId,
+) -> BTreeMap<(PartitionId, &str), CutOffset> {
+    let mirrors = state.mirrors();
+    let mut offsets = BTreeMap::new();
+    let mut queues = BTreeSet::new();
+    let mut empty = Vec::new();
+    for (id, _) in mirrors.partitions_of(topic) {
+        for (name, stored) in mirrors.cut_offsets(id) {
+            offsets.insert((id, name), stored.clone());
+            if stored.is_share {
+                queues.insert(name);
+            }
+        }
+        if mirrors.cut_log(id).is_some_and(|it| it.end == Offset::ZERO) {
+            empty.push(id);
+        }
+    }
+    let mut beginning = CutOffset::default();
+    beginning.is_share = true;
+    for id in empty {
+        for name in &queues {
+            offsets.insert((id, *name), beginning.clone());
+        }
+    }
+    offsets
 }
 
 fn link_named(state: &ClusterState, name: &str) -> Option<LogIndex> {

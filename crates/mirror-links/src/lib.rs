@@ -25,7 +25,7 @@ mod tasks;
 mod verifying;
 mod wording;
 
-pub use cuts::parse_cut;
+pub use cuts::{offsets_at_cut, parse_cut};
 pub use host::{GroupHost, Host, LogHost, MetadataHost, Pause};
 pub use links::Links;
 pub use moves::Moves;

@@ -3,7 +3,7 @@
 mod service;
 mod turns;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -262,6 +262,35 @@ impl ShareCoordinator {
         offsets: Vec<(PartitionId, i64)>,
         is_ahead: impl Fn(PartitionId) -> bool,
     ) -> Result<(), ShareError> {
+        self.reset(group, offsets, is_ahead, |_| u32::MAX).await
+    }
+
+    /// Like [`Self::reset_offsets_ahead`], for offsets from another cluster. A topic may have grown since they
+    /// were read. So in a topic that is new to the group, the partitions above the highest named one count as
+    /// added, and are read from their beginning.
+    pub async fn copy_offsets(
+        &self,
+        group: &str,
+        offsets: Vec<(PartitionId, i64)>,
+        is_ahead: impl Fn(PartitionId) -> bool,
+    ) -> Result<(), ShareError> {
+        let mut counts = BTreeMap::new();
+        for (id, _) in &offsets {
+            let count = counts.entry(id.topic).or_insert(0);
+            *count = id.index.get().saturating_add(1).max(*count);
+        }
+        let known = |topic| counts.get(&topic).copied().unwrap_or(0);
+        self.reset(group, offsets, is_ahead, known).await
+    }
+
+    /// `max_count` limits the number of partitions that is recorded for a new topic.
+    async fn reset(
+        &self,
+        group: &str,
+        offsets: Vec<(PartitionId, i64)>,
+        is_ahead: impl Fn(PartitionId) -> bool,
+        max_count: impl Fn(TopicId) -> u32,
+    ) -> Result<(), ShareError> {
         require(
             offsets.len() <= MAX_ITEMS,
             "a reset may name 100,000 partitions",
@@ -286,7 +315,11 @@ impl ShareCoordinator {
             let starts = starts.map(|(p, start)| (p, start, epochs.get(&p).copied()));
             Action::ResetInEpochs(starts.collect())
         };
-        self.act_and_subscribe(group, Some(action), &topics).await
+        let mut new = self.new_topics(group, &topics);
+        for (topic, count) in &mut new {
+            *count = max_count(*topic).min(*count);
+        }
+        self.act_and_record(group, Some(action), new).await
     }
 
     /// Like [`Self::reset_offsets`], with the progress from a backup, which keeps the acknowledgements and
@@ -397,9 +430,19 @@ impl ShareCoordinator {
         action: Option<Action>,
         topics: &[String],
     ) -> Result<(), ShareError> {
+        let new = self.new_topics(group, topics);
+        self.act_and_record(group, action, new).await
+    }
+
+    async fn act_and_record(
+        &self,
+        group: &str,
+        action: Option<Action>,
+        new_topics: Vec<(TopicId, u32)>,
+    ) -> Result<(), ShareError> {
         let is_valid = (1..=MAX_GROUP_ID_BYTES).contains(&group.len());
         require(is_valid, "a group id has 1 to 32,767 bytes")?;
-        let new = Some(self.new_topics(group, topics)).filter(|new| !new.is_empty());
+        let new = Some(new_topics).filter(|new| !new.is_empty());
         let actions = action.into_iter().chain(new.map(Action::Subscribe));
         let ops: Vec<_> = actions.map(|action| (group.to_owned(), action)).collect();
         if ops.is_empty() {

@@ -14,7 +14,7 @@ mod window;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use rivven_core_types::{
@@ -60,6 +60,8 @@ struct Cluster {
     is_down: AtomicBool,
     is_deleted: AtomicBool,
     is_upgraded: AtomicBool,
+    /// The name that the topic's id leads to, if it has one.
+    name: OnceLock<&'static str>,
     settings: Mutex<ShareSettings>,
     /// The leader epoch that the catalog reports for all partitions.
     epoch: Mutex<Option<LeaderEpoch>>,
@@ -110,6 +112,11 @@ impl ShareCatalog for Cluster {
     fn topic(&self, name: &str) -> Option<(TopicId, u32)> {
         let count = name.parse().ok()?;
         self.has_topic(TOPIC).then_some((TOPIC, count))
+    }
+
+    fn topic_name(&self, id: TopicId) -> String {
+        let name = self.name.get();
+        name.map_or_else(|| id.to_string(), ToString::to_string)
     }
 
     fn settings(&self, _: &str) -> ShareSettings {
@@ -239,6 +246,7 @@ impl World {
             is_down: false.into(),
             is_deleted: false.into(),
             is_upgraded: false.into(),
+            name: OnceLock::new(),
             settings: Mutex::default(),
             epoch: Mutex::default(),
         });

@@ -7,7 +7,7 @@ use rivven_metadata::{CutLog, CutOffset, LinkAction, LinkCut};
 use rivven_mirror::{Cut, CutPoint, CutState, Group, GroupKind, MirrorError, Offsets};
 
 use super::NodeSink;
-use crate::cuts::{LedEnds, ends_of_cluster, logs_of};
+use crate::cuts::{LedEnds, ends_of_cluster, logs_of, offsets_at_cut};
 use crate::shared::{Result, act, is_upgraded, name_of};
 
 pub(super) fn load(sink: &NodeSink) -> CutState {
@@ -18,14 +18,19 @@ pub(super) fn load(sink: &NodeSink) -> CutState {
         Some(_) => return CutState::Awaited,
         None => return CutState::Unavailable,
     };
-    let mut groups = BTreeMap::new();
     for (local, log) in logs_of(&state, sink.link) {
         let Some(id) = sink.source_id(&state, local) else {
             continue;
         };
         cut.logs
             .insert(id, CutPoint::new(log.start, log.stable, log.end));
-        for (name, stored) in state.mirrors().cut_offsets(local) {
+    }
+    let mut groups = BTreeMap::new();
+    for (topic, _) in state.mirrors().topics_of(sink.link) {
+        for ((local, name), stored) in offsets_at_cut(&state, topic) {
+            let Some(id) = sink.source_id(&state, local) else {
+                continue;
+            };
             let kind = if stored.is_share {
                 GroupKind::Share
             } else {
@@ -36,7 +41,7 @@ pub(super) fn load(sink: &NodeSink) -> CutState {
                 .or_insert_with(|| Group::new(name, kind, Offsets::new()));
             group.offsets.insert(id, stored.offset);
             if !stored.metadata.is_empty() {
-                group.metadata.insert(id, stored.metadata.clone());
+                group.metadata.insert(id, stored.metadata);
             }
         }
     }

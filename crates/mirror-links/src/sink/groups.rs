@@ -253,7 +253,7 @@ async fn store(sink: &NodeSink, group: &Group) -> Result<()> {
         let starts = part.iter().map(|one| (one.partition, one.offset)).collect();
         node.share_coordinator()
             .await?
-            .reset_offsets_ahead(&group.name, starts, is_resyncing)
+            .copy_offsets(&group.name, starts, is_resyncing)
             .await
             .map_err(MirrorError::new)?;
     }

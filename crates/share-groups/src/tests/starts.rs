@@ -120,3 +120,22 @@ async fn a_group_forgets_single_partitions_and_keeps_the_others_of_their_topic()
         [(id(0), 3), (id(2), 0)]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn copied_offsets_that_are_older_than_a_partition_leave_it_to_be_read_from_its_beginning() {
+    let world = World::new().await;
+    world.cluster.is_upgraded.store(true, Relaxed);
+    world.cluster.name.set("3").unwrap();
+    let offsets = || vec![(PartitionId::new(TOPIC, 1), 5)];
+    let coordinator = &world.coordinator;
+    let copied = coordinator.copy_offsets("copied", offsets(), |_| false);
+    copied.await.unwrap();
+    coordinator.reset_offsets("reset", offsets()).await.unwrap();
+    let starts = |name| {
+        let state = coordinator.state();
+        let positions = state.group(name).unwrap().positions(|_| 3).into_iter();
+        Vec::from_iter(positions.map(|(id, it)| (id.index.get(), it.start())))
+    };
+    assert_eq!(starts("copied"), [(1, 5), (2, 0)]);
+    assert_eq!(starts("reset"), [(1, 5)]);
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rivven_core_types::{Bytes, EpochEnd, Gather as _, PartitionId, ProducerId, TopicId, wire};
 use rivven_metadata::security::{Acl, QuotaChange, ScramCredential};
 use rivven_metadata::{ClusterState, ConfigResource, Configs};
-use rivven_mirror_links::Moves;
+use rivven_mirror_links::{Moves, offsets_at_cut};
 use rivven_share_groups::Progress;
 use serde::{Deserialize, Serialize};
 
@@ -137,8 +137,8 @@ impl SavedState {
                 !moves.copies(name, id.topic)
             });
         }
-        for id in moment.state.partitions().map(|partition| partition.id) {
-            for (name, at_cut) in mirrors.cut_offsets(id) {
+        for topic in moment.state.topics() {
+            for ((id, name), at_cut) in offsets_at_cut(&moment.state, topic.id) {
                 let offset = at_cut.offset.get();
                 if at_cut.is_share {
                     let saved = self.queues.entry(name.to_owned()).or_default();
@@ -149,7 +149,7 @@ impl SavedState {
                 }
                 let saved = self.groups.entry(name.to_owned()).or_default();
                 if saved.iter().all(|(own, ..)| *own != id) {
-                    saved.push((id, offset, at_cut.metadata.clone()));
+                    saved.push((id, offset, at_cut.metadata));
                 }
             }
         }
