@@ -82,12 +82,8 @@ pub(super) fn run(args: &RedriveArgs, console: Console) -> Result<(), Failure> {
     let progress = format!("{}.redrive", args.group);
 
     let mut counter = sender().only_counting();
-    let (mut letters, expired) = reader(connect(), &from, &progress)?;
-    if expired > 0 {
-        console.note(&format!(
-            "warning: {expired} records of {from} were deleted before a redrive had read them"
-        ));
-    }
+    let (mut letters, unread) = reader(connect(), &from, &progress)?;
+    unread.warn(&from, console);
     letters.run(&mut counter, false)?;
     if args.dry_run || counter.sent.is_empty() {
         report(&counter, &from, args.dry_run, console);
@@ -130,9 +126,33 @@ fn dead_letter_topic(client: &mut Client, args: &RedriveArgs) -> Result<String, 
     })
 }
 
-/// Reads up to the present end, so that a record which fails again is not sent in a circle. Also
-/// returns how many records were deleted since the last run, without being read.
-fn reader(mut client: Client, topic: &str, progress: &str) -> Result<(Consumer, i64), Failure> {
+/// The records of a dead-letter topic that a run cannot read.
+#[derive(Default)]
+struct Unread {
+    /// Deleted since the last run.
+    expired: i64,
+    /// Behind an open transaction.
+    held_back: i64,
+}
+
+impl Unread {
+    fn warn(&self, topic: &str, console: Console) {
+        let Self { expired, held_back } = *self;
+        if expired > 0 {
+            console.note(&format!(
+                "warning: {expired} records of {topic} were deleted before a redrive had read them"
+            ));
+        }
+        if held_back > 0 {
+            console.note(&format!(
+                "warning: an open transaction holds back the last {held_back} offsets of {topic}; redrive again when it has ended"
+            ));
+        }
+    }
+}
+
+/// Reads up to the present end, so that a record which fails again is not sent in a circle.
+fn reader(mut client: Client, topic: &str, progress: &str) -> Result<(Consumer, Unread), Failure> {
     let (route, done) = (
         route(&mut client, topic)?,
         positions::committed(&mut client, progress)?,
@@ -140,14 +160,15 @@ fn reader(mut client: Client, topic: &str, progress: &str) -> Result<(Consumer, 
     let partitions: Vec<_> = (0..route.partition_count()).collect();
     let mut consumer = Consumer::new(client, route, codecs::decompress, TIMEOUT);
     consumer.set_isolation(IsolationLevel::ReadCommitted);
-    let mut expired = 0;
+    let mut unread = Unread::default();
     for (index, bounds) in consumer.bounds(&partitions, None)? {
         let done = done.get(&(topic.to_owned(), index)).copied();
         let start = done.unwrap_or(0).max(bounds.start);
-        expired += start - done.unwrap_or(start);
+        unread.expired += start - done.unwrap_or(start);
+        unread.held_back += bounds.end - bounds.readable_end;
         consumer.assign(index, Position::new(start, bounds.readable_end));
     }
-    Ok((consumer, expired))
+    Ok((consumer, unread))
 }
 
 fn summary(sender: &Sender<'_>, from: &str) -> String {

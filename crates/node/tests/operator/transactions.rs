@@ -206,6 +206,8 @@ async fn an_open_transaction_is_found_and_aborted_and_consumers_skip_it() {
         0,
         "last stable offset of orders-0",
     );
+    let redrive = "group redrive workers --from orders --to other --dry-run";
+    assert_fails(&command(cluster, redrive), 0, "the last 3 offsets");
     an_open_transaction_is_shown(cluster, &billing);
 
     assert_fails(&command(cluster, "transaction abort billing"), 2, "--yes");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rivven_cluster::types::remote::is_same_lineage;
 use rivven_cluster::types::text::quoted;
 use rivven_cluster::types::{Arrange as _, Compression, TopicId};
-use rivven_kafka_client::{Consumer, Position, Producer, Record, Route, Sink};
+use rivven_kafka_client::{Consumer, Position, Producer, Record, Route, Sink, find_topic};
 
 use super::letter::Letter;
 use super::{RedriveArgs, TIMEOUT};
@@ -79,13 +79,37 @@ impl<'a> Sender<'a> {
         Ok((client, Route::new(&metadata, topic).map_err(missing)?))
     }
 
+    /// The topic in which letters without a copy have their records, unless it is deleted.
+    fn origin(&self, topic: &str) -> Result<Option<(Client, Route)>> {
+        if self.origins.contains(topic) {
+            return self.route(topic).map(Some);
+        }
+        let mut client = (self.connect)();
+        let metadata = client.metadata(&[topic.to_owned()])?;
+        client.require_visible(&metadata)?;
+        if find_topic(&metadata, topic).is_none() {
+            return Ok(None);
+        }
+        // Anyone who may write a letter chooses its topic, so only those of the group are read.
+        let (topic, group) = (quoted(topic), quoted(&self.args.group));
+        Err(ClientError::BadInput(format!(
+            "a dead letter without a copy has its record in the topic {topic}, where group {group} has no \
+             position. Let a worker of the group read that topic, or set a position with `rivven-node group \
+             reset`. To skip the letter instead, reset the group {} past it",
+            quoted(&format!("{}.redrive", self.args.group))
+        )))
+    }
+
     /// The records of `letters`, which come from one partition. It reads those that have no copy.
     fn records(&self, letters: &[Letter]) -> Result<Vec<Record>> {
         let mut found = Originals(BTreeMap::new());
         let (topic, partition) = (&letters[0].topic, letters[0].partition);
         let needs_origin = letters.iter().any(|letter| letter.copy.is_none());
-        let origin = (needs_origin && self.origins.contains(topic)).then(|| self.route(topic));
-        let origin = origin.transpose()?;
+        let origin = if needs_origin {
+            self.origin(topic)?
+        } else {
+            None
+        };
         let id = (origin.as_ref()).map(|(_, route)| *route.topic.topic_id.as_bytes());
         // A topic that was restored with its cluster has a new id, and the old records.
         let is_origin = |named: &String| {
