@@ -215,7 +215,8 @@ async fn returning(
     if let Some(name) = groups.iter().find(|name| readers.contains_key(*name)) {
         return Err(MirrorError::new(format!(
             "the group {name} has read a topic that stays promoted, and would skip that input; reopen that topic too, \
-             or leave the group out of --groups and reset its offsets yourself"
+             or {}",
+            other_remedy(name)
         )));
     }
     check_selected(node, &groups, &mirrors).await?;
@@ -236,13 +237,28 @@ async fn check_selected(node: &Node, groups: &[String], topics: &[TopicId]) -> R
             if !LinkSettings::of(link)?.config().selects_group(name) {
                 return Err(MirrorError::new(format!(
                     "the link {} excludes the group {name}, so it would not get the source's offsets; stop excluding it, \
-                     or leave it out of --groups and reset its offsets yourself",
-                    link.name
+                     or {}",
+                    link.name,
+                    other_remedy(name)
                 )));
             }
         }
     }
     Ok(())
+}
+
+/// The queue whose dead letters `rivven-node group redrive` reads with this group.
+fn redriven_queue(group: &str) -> Option<&str> {
+    group.strip_suffix(".redrive")
+}
+
+/// What an operator can do about a group that cannot go back.
+fn other_remedy(group: &str) -> &'static str {
+    if redriven_queue(group).is_some() {
+        "delete the group, so that the next redrive sends all dead letters again"
+    } else {
+        "leave the group out of --groups and reset its offsets yourself"
+    }
 }
 
 /// Nothing tells which application wrote the topics. One that keeps its offsets here would skip the input whose output
@@ -268,8 +284,12 @@ fn groups_that_go_back(
         }
     }
     meant.topics = patterns;
+    // The records that a redrive has sent are set aside with its queue's input, so it must send them again.
+    let goes_back = |name: &str| {
+        meant.selects(name) || redriven_queue(name).is_some_and(|queue| meant.selects(queue))
+    };
     let mut names = Vec::new();
-    for (name, has_members) in moved.into_iter().filter(|(name, _)| meant.selects(name)) {
+    for (name, has_members) in moved.into_iter().filter(|(name, _)| goes_back(name)) {
         if has_members {
             return Err(MirrorError::new(format!(
                 "the group {name} has members here; stop them"

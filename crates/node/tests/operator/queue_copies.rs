@@ -135,6 +135,45 @@ async fn the_backup_of_a_standby_has_those_jobs_too() {
 }
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
+async fn a_queue_reads_a_partition_that_is_newer_than_the_cut_from_its_beginning() {
+    let folder = tempfile::tempdir().unwrap();
+    let setting = format!("bucket: {{directory: {}}}", folder.path().display());
+    let (mut old, standby, new) = tokio::join!(
+        standalone_with(""),
+        standalone_with(&setting),
+        standalone_with(&setting)
+    );
+    ok(&old, "topic create orders bulk -p 1");
+    let reset = "group reset workers --share --topic orders --to-earliest --execute";
+    ok(&old, reset);
+    let source = &old.bootstrap()[0];
+    ok(
+        &standby,
+        &format!("mirror add old --from {source} --max-rate 100KiB"),
+    );
+    ok(&standby, "mirror status old --wait");
+    ok(&standby, "backup create");
+    // The link needs over a minute for these records, and reaches no later cut until then.
+    let bulk = format!("{}\n", "x".repeat(1_000)).repeat(8_000);
+    success(on(&old, "topic produce bulk", &bulk));
+    ok(&old, "topic alter orders --partitions 2");
+    let admin = standby.node(0).ports.admin;
+    served(admin, "/api/topics?filter=orders", r#""partitions":2"#).await;
+    old.kill(0).unwrap();
+
+    ok(&standby, "backup create");
+    ok(&new, "backup restore");
+    ok(&standby, "mirror failover old --whole-transactions --yes");
+    for cluster in [&new, &standby] {
+        assert_eq!(ok(cluster, "topic consume bulk --until-end"), "");
+        produce(cluster, 0, "a\nb\nc\n");
+        produce(cluster, 1, "d\n");
+        assert_all_new_jobs_arrive(cluster).await;
+    }
+}
+
+#[tokio::test]
 async fn an_idle_queue_goes_back_and_its_dead_letter_does_not_stand_for_a_new_job() {
     let mut cluster = standalone_with("").await;
     lose_finished_jobs(&mut cluster).await;
@@ -159,6 +198,51 @@ async fn a_dead_letter_finds_its_job_in_a_promoted_mirror() {
     ok(&new, "group redrive workers --yes");
     let sent = ok(&new, "topic consume orders --offset 3 --until-end");
     assert_eq!(sent, "rejected\n");
+}
+
+#[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
+async fn a_redrive_is_called_off_with_its_queue() {
+    let (old, new) = tokio::join!(standalone_with(""), standalone_with(""));
+    create_queue_with_one_job(&old);
+    finish_three_jobs(&old).await;
+    let source = &old.bootstrap()[0];
+    ok(&new, &format!("mirror add old --from {source}"));
+    ok(&new, "mirror status old --wait");
+    ok(&new, "mirror promote old");
+    ok(&new, "group redrive workers --yes");
+    join(&KafkaClient::new(new.bootstrap()), "one").await;
+    ok(&new, "group remove-member workers --member one");
+
+    let reopen = "mirror reopen old --yes --groups workers --topics orders";
+    assert_fails(&on(&new, reopen, ""), 1, "reopen that topic too");
+    ok(&new, &format!("{reopen},dead"));
+    // The source has never had a redrive, so it has no offsets for that group.
+    let advice = "workers.redrive has offsets here that the source lacks";
+    assert_fails(&on(&new, "mirror promote old", ""), 1, advice);
+    ok(&new, "group delete workers.redrive --yes");
+    ok(&new, "mirror status old --wait");
+    ok(&new, "mirror promote old");
+    ok(&new, "group redrive workers --yes");
+    let sent = ok(&new, "topic consume orders --offset 3 --until-end");
+    assert_eq!(sent, "rejected\n");
+}
+
+#[tokio::test]
+async fn a_redrive_skips_no_letter_whose_job_it_may_not_read() {
+    let cluster = &standalone_with("").await;
+    create_queue_with_one_job(cluster);
+    finish_three_jobs(cluster).await;
+    ok(cluster, "topic create side -p 1");
+    ok(cluster, "group delete-offsets workers --topic orders --yes");
+    let redrive = "group redrive workers --to side --yes";
+    assert_fails(&on(cluster, redrive, ""), 2, "set a position");
+    ok(
+        cluster,
+        "group reset workers --topic orders --to-latest --execute",
+    );
+    ok(cluster, redrive);
+    assert_eq!(ok(cluster, "topic consume side --until-end"), "rejected\n");
 }
 
 #[tokio::test]
