@@ -344,7 +344,9 @@ impl Journal {
             state.previous = Some(std::mem::take(&mut state.current));
         }
         let is_missing = state.is_wanted && state.file.is_none();
-        let is_idle = state.previous.is_none() && !is_missing;
+        // If the attempt in `disable` has failed too, the journal still keeps its logs' files open.
+        let is_left = state.is_disabled && !state.current.logs.is_empty();
+        let is_idle = state.previous.is_none() && !is_missing && !is_left;
         let waits = state.has_failed && !early;
         if is_idle || waits || self.0.has_job.swap(true, Ordering::AcqRel) {
             return None;
@@ -354,6 +356,8 @@ impl Journal {
             let _guard = job;
             let done = if is_missing {
                 journal.create()
+            } else if is_left {
+                journal.settle().map_err(LogError::from)
             } else {
                 journal.settle_previous()
             };

@@ -177,6 +177,26 @@ fn a_failed_journal_is_disabled_and_settled_before_any_truncation() {
 }
 
 #[test]
+fn a_failed_journal_is_settled_in_the_background_once_the_disk_works_again() {
+    let vfs = MemVfs::new();
+    let (logs, mut log) = begin(&vfs);
+    vfs.inject("journal", DiskFault::FailSync);
+    fill(&mut log, 0, 2);
+    assert!(!flush_through(&logs, &mut log));
+    logs.journal_job(true).unwrap()().unwrap_err();
+    assert!(logs.journal_job(false).is_none());
+    vfs.heal();
+    logs.journal_job(true).unwrap()().unwrap();
+    assert!(logs.journal_job(true).is_none());
+
+    let kept = everything(&log);
+    let vfs = vfs.lose_power(&mut Rng::new(1));
+    assert!(!crate::awaits_replay(&vfs, Path::new(DIR)).unwrap());
+    let (log, cut) = open(&vfs);
+    assert_eq!((cut, everything(&log)), (0, kept));
+}
+
+#[test]
 fn while_the_journal_can_be_neither_written_nor_settled_a_cut_fails() {
     let vfs = MemVfs::new();
     let (logs, mut log) = begin(&vfs);
