@@ -197,9 +197,17 @@ async fn returning(
             topics.extend(state.mirrors().topics_of(other.id).map(|(id, _)| id));
         }
     }
-    let mut elsewhere = marks::moved(node, &topics).await?;
-    elsewhere.retain(|name, _| patterns.as_ref().is_some_and(|named| named.contains(name)));
-    moved.append(&mut elsewhere);
+    let elsewhere = marks::moved(node, &topics).await?;
+    // A redrive goes back with its queue, so it must not drop out because a link excludes it.
+    let is_named = |name: &str| patterns.iter().flatten().any(|named| named == name);
+    let mut further = BTreeMap::new();
+    for (name, has_members) in &elsewhere {
+        let is_known = |queue: &str| moved.contains_key(queue) || is_named(queue);
+        if is_named(name) || redriven_queue(name).is_some_and(is_known) {
+            further.insert(name.clone(), *has_members);
+        }
+    }
+    moved.append(&mut further);
     let groups = groups_that_go_back(moved, patterns)?;
 
     let mut mirrors = Vec::new();
@@ -235,9 +243,14 @@ async fn check_selected(node: &Node, groups: &[String], topics: &[TopicId]) -> R
         let readers = marks::moved(node, &Vec::from_iter(own)).await?;
         for name in groups.iter().filter(|name| readers.contains_key(*name)) {
             if !LinkSettings::of(link)?.config().selects_group(name) {
+                // The settings of a promoted link are final.
+                let change = if link.promoted_at.is_none() {
+                    "stop excluding it, or "
+                } else {
+                    ""
+                };
                 return Err(MirrorError::new(format!(
-                    "the link {} excludes the group {name}, so it would not get the source's offsets; stop excluding it, \
-                     or {}",
+                    "the link {} excludes the group {name}, so it would not get the source's offsets; {change}{}",
                     link.name,
                     other_remedy(name)
                 )));

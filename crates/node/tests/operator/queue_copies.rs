@@ -200,20 +200,40 @@ async fn a_dead_letter_finds_its_job_in_a_promoted_mirror() {
     assert_eq!(sent, "rejected\n");
 }
 
+/// Moves a queue to `new` through a link with these options, and then runs a redrive and a member there.
+async fn move_and_redrive(old: &ProcessCluster, new: &ProcessCluster, options: &str) {
+    create_queue_with_one_job(old);
+    finish_three_jobs(old).await;
+    let source = &old.bootstrap()[0];
+    ok(new, &format!("mirror add old --from {source}{options}"));
+    ok(new, "mirror status old --wait");
+    ok(new, "mirror promote old");
+    ok(new, "group redrive workers --yes");
+    join(&KafkaClient::new(new.bootstrap()), "one").await;
+    ok(new, "group remove-member workers --member one");
+}
+
+#[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
+async fn a_redrive_that_the_link_excludes_does_not_stay_behind_its_queue() {
+    let (old, new) = tokio::join!(standalone_with(""), standalone_with(""));
+    move_and_redrive(&old, &new, " --exclude-groups workers.redrive").await;
+    let reopen = "mirror reopen old --yes --groups workers --topics orders,dead";
+    assert_fails(&on(&new, reopen, ""), 1, "offsets; delete the group");
+    ok(&new, "group delete workers.redrive --yes");
+    ok(&new, reopen);
+    ok(&new, "mirror status old --wait");
+    ok(&new, "mirror promote old");
+    ok(&new, "group redrive workers --yes");
+    let sent = ok(&new, "topic consume orders --offset 3 --until-end");
+    assert_eq!(sent, "rejected\n");
+}
+
 #[tokio::test]
 #[ignore = "runs in cargo xtask soak end-to-end"]
 async fn a_redrive_is_called_off_with_its_queue() {
     let (old, new) = tokio::join!(standalone_with(""), standalone_with(""));
-    create_queue_with_one_job(&old);
-    finish_three_jobs(&old).await;
-    let source = &old.bootstrap()[0];
-    ok(&new, &format!("mirror add old --from {source}"));
-    ok(&new, "mirror status old --wait");
-    ok(&new, "mirror promote old");
-    ok(&new, "group redrive workers --yes");
-    join(&KafkaClient::new(new.bootstrap()), "one").await;
-    ok(&new, "group remove-member workers --member one");
-
+    move_and_redrive(&old, &new, "").await;
     let reopen = "mirror reopen old --yes --groups workers --topics orders";
     assert_fails(&on(&new, reopen, ""), 1, "reopen that topic too");
     ok(&new, &format!("{reopen},dead"));
