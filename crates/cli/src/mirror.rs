@@ -180,6 +180,11 @@ pub(crate) fn note_in_backup(client: &AdminClient, console: Console) {
                 output::cut(link)
             ),
         });
+        // Among them are the groups whose offsets the cut lacks.
+        for problem in &link.problems {
+            let message = &problem.message;
+            console.note(&format!("warning on the mirror link {name}: {message}"));
+        }
         // Among them are the topics that the cut leaves out.
         for note in &link.notes {
             console.note(&format!("note on the mirror link {name}: {note}"));

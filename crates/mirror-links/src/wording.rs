@@ -14,7 +14,7 @@ const PER_KIND_OF_NOTE: usize = 1_000;
 const fn limit(notice: &Notice) -> usize {
     let is_warning = matches!(
         notice,
-        Notice::Stuck { .. } | Notice::ShortTombstones { .. }
+        Notice::Stuck { .. } | Notice::ShortTombstones { .. } | Notice::FirstOffsetsWaiting { .. }
     );
     if notice.prevents_promotion() || is_warning {
         PER_KIND

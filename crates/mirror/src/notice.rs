@@ -275,6 +275,11 @@ pub enum Notice {
         "the group {group} has yet to get the source's offsets; keep it stopped here, and let the link catch up"
     )]
     OffsetsAwaited { group: String },
+    /// A group has begun to read a topic at the source, and those offsets wait for their records.
+    #[error(
+        "the first offsets of the group {group} in {topic} are not copied yet; without them, it starts there where its auto.offset.reset says, by default at the end"
+    )]
+    FirstOffsetsWaiting { group: String, topic: TopicName },
     /// A group needs the source's offsets in a mirror topic that the link no longer selects.
     #[error(
         "the group {group} needs the source's offsets in {topic}, which the link does not select; select that topic, or exclude the group and reset its offsets yourself"
@@ -316,6 +321,7 @@ impl Notice {
             | Self::GroupConfigRefused { .. }
             | Self::GroupConfigKept { .. }
             | Self::GroupCaveat { .. }
+            | Self::FirstOffsetsWaiting { .. }
             | Self::Stuck { .. }
             | Self::VendorTopic { .. }
             | Self::ShortTombstones { .. }

@@ -312,8 +312,9 @@ pub(super) fn loss(link: &LinkStatus, is_whole: bool) -> String {
         match link.offsets_age_seconds {
             _ if is_whole => format!("The logs and the groups go back to the link's cut, and the later records are set aside: {}.", cut(link)),
             Some(age) => format!("Groups resume where they were {} ago, and may read records again.", time(age + 1)),
-            None => "Groups resume from the last offsets that were copied. One without offsets starts where its auto.offset.reset says.".to_owned(),
+            None => "Groups resume from the last offsets that were copied.".to_owned(),
         },
+        "Where a group had no offset then, it starts where its auto.offset.reset says.".to_owned(),
         "A group that has already run here keeps its own progress. If it could not write its output, reset it, or it skips that input.".to_owned(),
     ];
     if !is_whole {
@@ -333,12 +334,7 @@ pub(super) fn loss(link: &LinkStatus, is_whole: bool) -> String {
         open.first()
             .map(|_| format!("The open transactions in {} are aborted.", some_of(open))),
     );
-    lines.extend(
-        link.problems
-            .iter()
-            .filter(|problem| problem.code != "failed")
-            .map(|problem| problem.message.clone()),
-    );
+    lines.extend(link.problems.iter().map(|problem| problem.message.clone()));
     lines.extend(link.notes.iter().cloned().chain(users(&link.missing_users)));
     if link.state == LinkState::CaughtUp {
         lines.push(

@@ -95,6 +95,32 @@ pub(super) fn is_returning(sink: &dyn Sink, group: &Group) -> bool {
         .any(|id| sink.recall(&fact(group, *id)) == Some(REPLACEMENT))
 }
 
+/// Reports each topic in which the sink awaits a group's first offsets. A failover would go ahead without them.
+pub(super) fn first_offsets_waiting(
+    sink: &dyn Sink,
+    source: &[Group],
+    local: &[Group],
+    view: &View,
+) -> Vec<Notice> {
+    let local = by_name(local);
+    let mut notices = Vec::new();
+    for group in source {
+        let here = local.get(group.name.as_str());
+        for &id in group.offsets.keys() {
+            let has_started = here.is_some_and(|here| here.offsets.contains_key(&id));
+            if !has_started
+                && sink.recall(&fact(group, id)) == Some(FIRST_COPY)
+                && let Some((topic, _)) = view.name(id)
+            {
+                let group = group.name.clone();
+                notices.push(Notice::FirstOffsetsWaiting { group, topic });
+            }
+        }
+    }
+    notices.dedup();
+    notices
+}
+
 /// The groups as one round has them.
 pub(super) struct Sides<'a> {
     pub(super) source: &'a [Group],

@@ -88,6 +88,7 @@ impl Link {
         round.has_reviewed = true;
         self.report.offsets_wait_for = ready.waits_for;
         let renews = ready.as_of.is_some() && self.renew_at <= now;
+        let has_read_all = ready.groups.iter().all(|group| group.error.is_none());
         let commits = self
             .groups
             .commits(ready.groups, &local, renews, &mut notices);
@@ -99,11 +100,20 @@ impl Link {
         round.note(&Subject::Commits, notices);
         let stored = self.commit(commits).await;
         self.report_returning(round);
+        // Until some offsets are copied, the report's lack of their time says it for all groups.
+        if self.report.offsets_as_of.is_some() {
+            let source = round.groups.as_deref().unwrap_or_default();
+            let waiting =
+                arrivals::first_offsets_waiting(&*self.ports.sink, source, &local, &round.view);
+            round.note(&Subject::Commits, waiting);
+        }
         stored?;
         if renews {
             self.renew_at = now + RENEWAL;
         }
-        self.report.offsets_as_of = ready.as_of.or(self.report.offsets_as_of);
+        if ready.as_of.is_some() && has_read_all {
+            self.report.offsets_as_of = ready.as_of;
+        }
         Ok(())
     }
 

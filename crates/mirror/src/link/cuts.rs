@@ -9,7 +9,7 @@ use rivven_core_types::{Gather as _, MonoTime, Offset, PartitionId, wire};
 use super::config::LinkConfig;
 use super::view::View;
 use crate::ports::cut::{Cut, CutPoint, CutState};
-use crate::ports::values::Group;
+use crate::ports::values::{Group, GroupKind};
 use crate::ports::{MirrorError, Offsets};
 
 /// The shortest time between two cuts. Each holds back the source's markers for a moment.
@@ -269,6 +269,11 @@ pub(super) fn exclusions(config: &LinkConfig) -> u64 {
     wire::hash(0, &config.excluded_groups)
 }
 
+/// A queue at offset 0 can skip nothing. Without that position, it would start at the end by default.
+fn is_at_beginning(group: &Group, offset: Offset) -> bool {
+    group.kind == GroupKind::Share && offset == Offset::ZERO
+}
+
 /// A group keeps the offsets that it has committed here. That output stays, so its input must stay too.
 pub(super) fn rewinds(
     cut: &Cut,
@@ -304,7 +309,7 @@ pub(super) fn rewinds(
                         here.name
                     )));
                 }
-                Some(end) if is_own(here, id) => {
+                Some(end) if is_own(here, id) || is_at_beginning(here, end.min(*offset)) => {
                     lowered.extend((end < *offset).then_some((*id, end)))
                 }
                 Some(_) if at_cut.is_none_or(|group| !group.offsets.contains_key(id)) => {

@@ -248,7 +248,10 @@ pub(super) fn check_arrivals(
 /// Reports what keeps a group from being copied. Returns whether the sink takes it.
 pub(super) fn check(group: &mut Group, sink: &dyn Sink, notices: &mut Vec<Notice>) -> bool {
     let name = group.name.clone();
-    if let Some(error) = group.error.clone() {
+    if let Some(error) = &group.error {
+        let error = MirrorError::new(format!(
+            "{error}; its offsets are not copied meanwhile, so it may repeat or skip input after a failover or a restore"
+        ));
         notices.push(Notice::failed(format!("read the group {name}"))(error));
         group.retain(|_| false);
         return true;

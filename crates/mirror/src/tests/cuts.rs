@@ -345,3 +345,19 @@ fn a_copy_that_loses_its_beginning_while_the_source_is_gone_is_named() {
     w.sink.delete_records(INPUT, at(50)).unwrap();
     assert!(link.sync().notices.contains(&named));
 }
+
+#[test]
+fn a_queue_that_is_newer_than_the_cut_stays_at_the_beginning_of_an_empty_log() {
+    let w = World::new();
+    w.source.offer_cuts();
+    let mut link = w.start();
+    link.settle();
+    w.write(INPUT, records(10, "job"));
+    link.copy(|_| false);
+    w.sink.put_group(Group {
+        kind: GroupKind::Share,
+        ..group("queue", INPUT, 5)
+    });
+    assert_eq!(run(link.link.fail_over_at_cut()).unwrap()[&INPUT], at(0));
+    assert_eq!(w.sink.committed("queue", INPUT), Some(at(0)));
+}

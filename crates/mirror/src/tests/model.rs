@@ -179,12 +179,22 @@ fn play(seed: u64) -> u64 {
         copier.assign(&report.topics, |_| true);
         let operator = async {
             report = link.sync().await.clone();
+            // The link cannot know whether a commit that failed was stored.
+            let has_failed = report
+                .notices
+                .iter()
+                .any(|it| matches!(it, Notice::Failed { .. }));
             for notice in &report.notices {
                 let topic = match notice {
                     Notice::Diverged { topic, .. } if loses_records => topic,
                     Notice::Stale { topic, .. } if pauses => topic,
                     Notice::OffsetBeyondEnd { .. } if loses_records => continue,
                     Notice::NoCopy { topic } if lacks_copy(&world, topic) => continue,
+                    Notice::FirstOffsetsWaiting { group, .. }
+                        if has_failed || world.sink.committed(group, INPUT).is_none() =>
+                    {
+                        continue;
+                    }
                     Notice::Failed { .. }
                     | Notice::CutFailed { .. }
                     | Notice::Resyncing { .. }

@@ -88,3 +88,39 @@ fn a_refused_group_holds_up_only_the_topics_that_it_reads() {
     assert_eq!(moving::promote(&mut link, "input"), Err(notices));
     moving::promote(&mut link, "table").unwrap();
 }
+
+#[test]
+fn a_group_is_named_while_its_first_offsets_in_a_topic_wait() {
+    let w = World::new();
+    let mut link = w.start();
+    link.settle();
+    w.write(OUTPUT, records(1, "result"));
+    w.source.put_group(group("job", INPUT, 0));
+    let waiting = Notice::FirstOffsetsWaiting {
+        group: "job".into(),
+        topic: name("input"),
+    };
+    assert!(link.copy(|id| id != OUTPUT).notices.contains(&waiting));
+    // An operator decides on a failover when the source is gone.
+    w.source.fail(100, 0);
+    assert!(link.sync().notices.contains(&waiting));
+    w.source.fail(0, 0);
+    assert_eq!(link.settle(), []);
+}
+
+#[test]
+fn the_offsets_get_no_newer_time_while_a_group_cannot_be_read() {
+    let w = World::new();
+    w.source.put_group(group("job", INPUT, 0));
+    let mut link = w.start();
+    let before = link.copy(|_| true).offsets_as_of;
+    assert!(before.is_some());
+    w.source.put_group(Group {
+        error: Some(MirrorError::new("denied")),
+        ..group("job", INPUT, 0)
+    });
+    let report = link.copy(|_| true);
+    assert_eq!(report.offsets_as_of, before);
+    let shown = report.notices[0].to_string();
+    assert!(shown.contains("may repeat or skip input"), "{shown}");
+}

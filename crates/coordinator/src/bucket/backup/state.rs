@@ -134,7 +134,8 @@ impl SavedState {
                     return true;
                 }
                 *progress = Progress::at(progress.start().min(whole.end.get()));
-                !moves.copies(name, id.topic)
+                // At offset 0 it can skip nothing, even if the cut lacks it.
+                progress.start() == 0 || !moves.copies(name, id.topic)
             });
         }
         for topic in moment.state.topics() {
