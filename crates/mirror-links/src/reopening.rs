@@ -265,6 +265,11 @@ fn redriven_queue(group: &str) -> Option<&str> {
     group.strip_suffix(".redrive")
 }
 
+/// The records that a redrive has sent are set aside with its queue's input, so it must send them again.
+fn goes_back(meant: &LinkConfig, group: &str) -> bool {
+    meant.selects(group) || redriven_queue(group).is_some_and(|queue| meant.selects(queue))
+}
+
 /// What an operator can do about a group that cannot go back.
 fn other_remedy(group: &str) -> &'static str {
     if redriven_queue(group).is_some() {
@@ -290,19 +295,18 @@ fn groups_that_go_back(
     let patterns = patterns.unwrap_or_default();
     for pattern in patterns.iter().filter(|pattern| *pattern != "*") {
         meant.topics = vec![pattern.clone()];
-        if !moved.keys().any(|name| meant.selects(name)) {
+        if !moved.keys().any(|name| goes_back(&meant, name)) {
             return Err(MirrorError::new(format!(
                 "no group {pattern} has run here on the link's topics; correct the name, or leave it out"
             )));
         }
     }
     meant.topics = patterns;
-    // The records that a redrive has sent are set aside with its queue's input, so it must send them again.
-    let goes_back = |name: &str| {
-        meant.selects(name) || redriven_queue(name).is_some_and(|queue| meant.selects(queue))
-    };
     let mut names = Vec::new();
-    for (name, has_members) in moved.into_iter().filter(|(name, _)| goes_back(name)) {
+    for (name, has_members) in moved {
+        if !goes_back(&meant, &name) {
+            continue;
+        }
         if has_members {
             return Err(MirrorError::new(format!(
                 "the group {name} has members here; stop them"

@@ -200,7 +200,7 @@ async fn a_dead_letter_finds_its_job_in_a_promoted_mirror() {
     assert_eq!(sent, "rejected\n");
 }
 
-/// Moves a queue to `new` through a link with these options, and then runs a redrive and a member there.
+/// Moves a queue to `new` through a link with these options, and then runs a redrive there.
 async fn move_and_redrive(old: &ProcessCluster, new: &ProcessCluster, options: &str) {
     create_queue_with_one_job(old);
     finish_three_jobs(old).await;
@@ -209,6 +209,9 @@ async fn move_and_redrive(old: &ProcessCluster, new: &ProcessCluster, options: &
     ok(new, "mirror status old --wait");
     ok(new, "mirror promote old");
     ok(new, "group redrive workers --yes");
+}
+
+async fn run_a_worker(new: &ProcessCluster) {
     join(&KafkaClient::new(new.bootstrap()), "one").await;
     ok(new, "group remove-member workers --member one");
 }
@@ -218,6 +221,7 @@ async fn move_and_redrive(old: &ProcessCluster, new: &ProcessCluster, options: &
 async fn a_redrive_that_the_link_excludes_does_not_stay_behind_its_queue() {
     let (old, new) = tokio::join!(standalone_with(""), standalone_with(""));
     move_and_redrive(&old, &new, " --exclude-groups workers.redrive").await;
+    run_a_worker(&new).await;
     let reopen = "mirror reopen old --yes --groups workers --topics orders,dead";
     assert_fails(&on(&new, reopen, ""), 1, "offsets; delete the group");
     ok(&new, "group delete workers.redrive --yes");
@@ -234,17 +238,30 @@ async fn a_redrive_that_the_link_excludes_does_not_stay_behind_its_queue() {
 async fn a_redrive_is_called_off_with_its_queue() {
     let (old, new) = tokio::join!(standalone_with(""), standalone_with(""));
     move_and_redrive(&old, &new, "").await;
+    run_a_worker(&new).await;
+    call_off_and_redrive_again(&new);
+}
+
+#[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
+async fn a_redrive_is_called_off_with_a_queue_that_has_not_run() {
+    let (old, new) = tokio::join!(standalone_with(""), standalone_with(""));
+    move_and_redrive(&old, &new, "").await;
+    call_off_and_redrive_again(&new);
+}
+
+fn call_off_and_redrive_again(new: &ProcessCluster) {
     let reopen = "mirror reopen old --yes --groups workers --topics orders";
-    assert_fails(&on(&new, reopen, ""), 1, "reopen that topic too");
-    ok(&new, &format!("{reopen},dead"));
+    assert_fails(&on(new, reopen, ""), 1, "reopen that topic too");
+    ok(new, &format!("{reopen},dead"));
     // The source has never had a redrive, so it has no offsets for that group.
     let advice = "workers.redrive has offsets here that the source lacks";
-    assert_fails(&on(&new, "mirror promote old", ""), 1, advice);
-    ok(&new, "group delete workers.redrive --yes");
-    ok(&new, "mirror status old --wait");
-    ok(&new, "mirror promote old");
-    ok(&new, "group redrive workers --yes");
-    let sent = ok(&new, "topic consume orders --offset 3 --until-end");
+    assert_fails(&on(new, "mirror promote old", ""), 1, advice);
+    ok(new, "group delete workers.redrive --yes");
+    ok(new, "mirror status old --wait");
+    ok(new, "mirror promote old");
+    ok(new, "group redrive workers --yes");
+    let sent = ok(new, "topic consume orders --offset 3 --until-end");
     assert_eq!(sent, "rejected\n");
 }
 
