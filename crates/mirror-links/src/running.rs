@@ -286,7 +286,15 @@ pub(crate) async fn fail_over_at_cut(node: &Node, name: &str) -> Result<()> {
         User::Coordinator(term, settings.clone()),
         source,
     );
-    let ended = Link::new(settings.config(), ports).fail_over_at_cut().await;
+    let mut link = Link::new(settings.config(), ports);
+    let ended = link.fail_over_at_cut().await;
+    let notes = wording::sentences(link.report().notices.iter());
+    // A repeated attempt finds the offsets deleted, and must not replace the notes of the first.
+    if !notes.is_empty() {
+        update(node, &record, |running| {
+            running.promotion = Some((node.clock().now(), notes))
+        });
+    }
     if ended.is_err() && !record.is_paused {
         // If this fails too, the status shows that the link is paused.
         let _resumed = act(node, record.id, LinkAction::Pause(false)).await;

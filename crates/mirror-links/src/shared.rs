@@ -85,7 +85,7 @@ pub(crate) struct Verifying {
 pub(crate) struct Running {
     pub(crate) link: Weak<tokio::sync::Mutex<Link>>,
     pub(crate) report: Option<Report>,
-    /// When the last promotion ended, and the notes of its round.
+    /// When the last promotion or failover at a cut ended, and its notes.
     pub(crate) promotion: Option<(MonoTime, Vec<String>)>,
     pub(crate) inventory: Inventory,
     pub(crate) nodes: BTreeMap<BrokerId, NodeProgress>,

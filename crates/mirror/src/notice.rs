@@ -280,6 +280,11 @@ pub enum Notice {
         "the first offsets of the group {group} in {topic} are not copied yet; without them, it starts there where its auto.offset.reset says, by default at the end"
     )]
     FirstOffsetsWaiting { group: String, topic: TopicName },
+    /// [`crate::Link::fail_over_at_cut`] has deleted offsets that the group did not have at the cut.
+    #[error(
+        "the group {group} has lost the offsets that it first committed after the cut; reset it, or it starts there where its auto.offset.reset says, by default at the end"
+    )]
+    OffsetsAfterCut { group: String },
     /// A group needs the source's offsets in a mirror topic that the link no longer selects.
     #[error(
         "the group {group} needs the source's offsets in {topic}, which the link does not select; select that topic, or exclude the group and reset its offsets yourself"
@@ -322,6 +327,7 @@ impl Notice {
             | Self::GroupConfigKept { .. }
             | Self::GroupCaveat { .. }
             | Self::FirstOffsetsWaiting { .. }
+            | Self::OffsetsAfterCut { .. }
             | Self::Stuck { .. }
             | Self::VendorTopic { .. }
             | Self::ShortTombstones { .. }

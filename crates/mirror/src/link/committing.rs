@@ -100,13 +100,10 @@ impl Link {
         round.note(&Subject::Commits, notices);
         let stored = self.commit(commits).await;
         self.report_returning(round);
-        // Until some offsets are copied, the report's lack of their time says it for all groups.
-        if self.report.offsets_as_of.is_some() {
-            let source = round.groups.as_deref().unwrap_or_default();
-            let waiting =
-                arrivals::first_offsets_waiting(&*self.ports.sink, source, &local, &round.view);
-            round.note(&Subject::Commits, waiting);
-        }
+        let source = round.groups.as_deref().unwrap_or_default();
+        let waiting =
+            arrivals::first_offsets_waiting(&*self.ports.sink, source, &local, &round.view);
+        round.note(&Subject::Commits, waiting);
         stored?;
         if renews {
             self.renew_at = now + RENEWAL;

@@ -236,7 +236,8 @@ impl Link {
     }
 
     /// Like [`Self::fail_over`], but the logs and the offsets first go back to the sink's [`crate::Cut`], at which
-    /// each transaction is whole. The sink keeps the later records aside.
+    /// each transaction is whole. The sink keeps the later records aside. [`Self::report`] then names the groups
+    /// that have lost offsets.
     ///
     /// # Errors
     /// The sink has no cut, or a call has failed. The link then goes on, and repairs the offsets.
@@ -253,6 +254,11 @@ impl Link {
         let unchanged = rewinds.unchanged(self.readers(&mirrors).await?);
         groups::check_arrivals(&self.config, &**sink, &unchanged)?;
         self.commit(rewinds.commits).await?;
+        // They are named first, because a deletion that fails may have been carried out.
+        for group in &rewinds.deletions {
+            let group = group.name.clone();
+            self.report.notices.push(Notice::OffsetsAfterCut { group });
+        }
         if !rewinds.deletions.is_empty() {
             sink.delete_offsets(rewinds.deletions).await?;
         }

@@ -361,3 +361,19 @@ fn a_queue_that_is_newer_than_the_cut_stays_at_the_beginning_of_an_empty_log() {
     assert_eq!(run(link.link.fail_over_at_cut()).unwrap()[&INPUT], at(0));
     assert_eq!(w.sink.committed("queue", INPUT), Some(at(0)));
 }
+
+#[test]
+fn a_group_that_is_newer_than_the_cut_loses_its_offsets_and_is_named() {
+    let w = World::new();
+    w.source.offer_cuts();
+    w.write(INPUT, records(10, "order"));
+    let mut link = w.start();
+    link.settle();
+    w.sink.put_group(group("job", INPUT, 5));
+    run(link.link.fail_over_at_cut()).unwrap();
+    assert_eq!(w.sink.committed("job", INPUT), None);
+    let named = Notice::OffsetsAfterCut {
+        group: "job".into(),
+    };
+    assert_eq!(link.link.report().notices, [named]);
+}

@@ -101,6 +101,8 @@ fn a_group_is_named_while_its_first_offsets_in_a_topic_wait() {
         topic: name("input"),
     };
     assert!(link.copy(|id| id != OUTPUT).notices.contains(&waiting));
+    link = w.start();
+    assert!(link.copy(|id| id != OUTPUT).notices.contains(&waiting));
     // An operator decides on a failover when the source is gone.
     w.source.fail(100, 0);
     assert!(link.sync().notices.contains(&waiting));
