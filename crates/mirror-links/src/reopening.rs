@@ -297,7 +297,8 @@ fn groups_that_go_back(
         meant.topics = vec![pattern.clone()];
         if !moved.keys().any(|name| goes_back(&meant, name)) {
             return Err(MirrorError::new(format!(
-                "no group {pattern} has run here on the link's topics; correct the name, or leave it out"
+                "no group {pattern} has run here on the link's topics; correct the name, or leave it out. \
+                 If it reads through another link, or is a queue whose dead letters do, give its exact name"
             )));
         }
     }
