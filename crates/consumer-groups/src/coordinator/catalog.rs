@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::{RackId, TopicId, TopicName};
+use rivven_core_types::{RackId, TopicId, TopicName, UnixMillis};
 
 use super::classic::embedded::consumer_topics;
 use super::config::GroupOverrides;
@@ -65,6 +65,12 @@ pub trait TopicCatalog: Send + Sync {
     /// changed. [`TopicCatalog::version`] must change with it. The default, `None`, means that there
     /// are no ACLs.
     fn acl_version(&self) -> Option<u64> {
+        None
+    }
+    /// Returns until when a topic was a mirror of another cluster's, or the largest time if it still is.
+    /// The retention of its [marked](crate::CommittedOffset::is_marked) offsets starts then, unless the
+    /// copying has gone on without them. The default, `None`, means that it never was a mirror.
+    fn mirrored_until(&self, _topic: TopicId) -> Option<UnixMillis> {
         None
     }
 }

@@ -1,6 +1,6 @@
 //! Periodic work: detecting topic changes, and expiring offsets (KIP-211).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::{Gather as _, MonoTime, PartitionId, TopicId, UnixMillis};
 
@@ -10,7 +10,7 @@ use super::{GroupCoordinator, View, Waiter};
 use crate::command::Op;
 use crate::digest::{Kind, record_hash};
 use crate::ids::GroupId;
-use crate::state::{Group, GroupPhase};
+use crate::state::{CommittedOffset, Group, GroupPhase};
 
 /// How often the coordinator checks for topic changes.
 const TOPICS_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200);
@@ -192,6 +192,7 @@ impl GroupCoordinator {
         // clock.
         let now = view.state.clock().min(view.wall);
         let before = UnixMillis(now.0.saturating_sub(retention));
+        let copies_before = copies_before(view, before, retention);
         let mut missing = BTreeSet::new();
         let mut ops = Vec::new();
         for group in view.state.groups() {
@@ -208,7 +209,7 @@ impl GroupCoordinator {
             }
             let topics = group.offset_topics();
             missing.extend(topics.filter(|topic| view.topics.by_id(*topic).is_none()));
-            let Some(partitions) = self.expired(view.topics, group, before) else {
+            let Some(partitions) = self.expired(view.topics, group, before, &copies_before) else {
                 continue;
             };
             if !partitions.is_empty() {
@@ -238,9 +239,12 @@ impl GroupCoordinator {
         topics: &dyn TopicCatalog,
         group: &Group,
         before: UnixMillis,
+        copies_before: &BTreeMap<TopicId, UnixMillis>,
     ) -> Option<Vec<PartitionId>> {
-        let old = |(p, o): (&PartitionId, &crate::state::CommittedOffset)| {
-            (o.committed_at <= before && !group.has_staged_offset(p)).then_some(*p)
+        let old = |(p, o): (&PartitionId, &CommittedOffset)| {
+            let of_copy = copies_before.get(&p.topic).filter(|_| o.is_marked());
+            let limit = of_copy.copied().unwrap_or(before);
+            (o.committed_at <= limit && !group.has_staged_offset(p)).then_some(*p)
         };
         match self.phase(group) {
             // An empty group keeps its offsets for the whole retention time after the last member
@@ -260,4 +264,25 @@ impl GroupCoordinator {
             _ => None,
         }
     }
+}
+
+/// For each topic that was a mirror after `before`, the time up to which its marked offsets have expired.
+///
+/// A link renews the offsets that its source has. One that is paused or cut off renews none, and a
+/// failover still needs them. So they age only while the link copies other offsets of their topic.
+fn copies_before(
+    view: View<'_>,
+    before: UnixMillis,
+    retention: i64,
+) -> BTreeMap<TopicId, UnixMillis> {
+    let mut limits = BTreeMap::new();
+    for (id, offset) in view.state.groups().flat_map(Group::offsets) {
+        if offset.is_marked() {
+            let limit = UnixMillis(offset.committed_at.0.saturating_sub(retention)).min(before);
+            let latest = limits.entry(id.topic).or_insert(limit);
+            *latest = limit.max(*latest);
+        }
+    }
+    limits.retain(|topic, _| view.topics.mirrored_until(*topic) > Some(before));
+    limits
 }

@@ -9,7 +9,9 @@ use super::classic::joined;
 use super::heartbeats::ask;
 use super::rules::{beat, call};
 use super::world::{World, commit_op, group, member, to_commit};
-use crate::{Epoch, GroupError, Heartbeat, JoinRequest, Op, Request, Response, SyncRequest};
+use crate::{
+    CommittedOffset, Epoch, GroupError, Heartbeat, JoinRequest, Op, Request, Response, SyncRequest,
+};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
@@ -22,6 +24,16 @@ fn commit(world: &mut World, name: &str, by: Option<(&str, Epoch)>, partition: P
         offset,
     )));
     assert_eq!(answer, Some(Response::Done(Ok(()))));
+}
+
+/// Commits an offset as a mirror link does.
+fn copy(world: &mut World, name: &str, partition: PartitionId) {
+    let offset = to_commit(partition, 7, CommittedOffset::COPIED, "");
+    let op = commit_op(group(name), None, Epoch::LEAVE, offset);
+    assert_eq!(
+        world.call(Request::Propose(op)),
+        Some(Response::Done(Ok(())))
+    );
 }
 
 fn has(world: &World, name: &str, partition: PartitionId) -> bool {
@@ -57,6 +69,34 @@ fn offsets_of_a_group_that_nobody_joined_expire_a_retention_after_their_commit()
     assert!(!has(&world, "g", early) && has(&world, "g", late));
     hours(&mut world, 5 * 24, |_| {});
     assert!(world.state().group(&group("g")).is_none());
+}
+
+#[test]
+fn copied_offsets_outlive_an_idle_link_and_expire_a_retention_after_its_promotion() {
+    let mut world = World::new();
+    let partition = PartitionId::new(world.topics.put("t", 1), 0);
+    world.topics.mirror_until(UnixMillis(i64::MAX));
+    copy(&mut world, "copied", partition);
+    commit(&mut world, "own", None, partition);
+    hours(&mut world, 9 * 24, |_| {});
+    assert!(has(&world, "copied", partition) && !has(&world, "own", partition));
+    world.topics.mirror_until(world.state().clock());
+    hours(&mut world, 6 * 24, |_| {});
+    assert!(has(&world, "copied", partition));
+    hours(&mut world, 2 * 24, |_| {});
+    assert!(!has(&world, "copied", partition));
+}
+
+#[test]
+fn a_copied_offset_expires_while_its_link_renews_the_others() {
+    let mut world = World::new();
+    let partition = PartitionId::new(world.topics.put("t", 1), 0);
+    world.topics.mirror_until(UnixMillis(i64::MAX));
+    copy(&mut world, "gone", partition);
+    hours(&mut world, 6 * 24, |world| copy(world, "live", partition));
+    assert!(has(&world, "gone", partition));
+    hours(&mut world, 2 * 24, |world| copy(world, "live", partition));
+    assert!(!has(&world, "gone", partition) && has(&world, "live", partition));
 }
 
 #[test]

@@ -62,6 +62,7 @@ struct Inner {
     racks: BTreeMap<TopicId, Vec<Vec<RackId>>>,
     allows_extensions: bool,
     overrides: GroupOverrides,
+    mirrored_until: Option<UnixMillis>,
     /// Each user with a topic that it may not describe.
     hidden: Vec<(&'static str, &'static str)>,
     acl_version: Option<u64>,
@@ -110,6 +111,11 @@ impl Topics {
         self.0.lock().unwrap().allows_extensions = true;
     }
 
+    /// Sets until when all topics are mirrors.
+    pub(super) fn mirror_until(&self, time: UnixMillis) {
+        self.0.lock().unwrap().mirrored_until = Some(time);
+    }
+
     /// Sets the overrides of all groups.
     pub(super) fn set_overrides(&self, overrides: GroupOverrides) {
         self.0.lock().unwrap().overrides = overrides;
@@ -143,6 +149,9 @@ impl TopicCatalog for Topics {
     }
     fn overrides(&self, _: &GroupId) -> GroupOverrides {
         self.0.lock().unwrap().overrides
+    }
+    fn mirrored_until(&self, _: TopicId) -> Option<UnixMillis> {
+        self.0.lock().unwrap().mirrored_until
     }
     fn acl_version(&self) -> Option<u64> {
         self.0.lock().unwrap().acl_version

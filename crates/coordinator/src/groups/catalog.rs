@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use rivven_consumer_groups::{GroupId, GroupOverrides, TopicCatalog, TopicShape, Viewer};
-use rivven_core_types::{Gather as _, RackId, TopicId, TopicName};
+use rivven_core_types::{Gather as _, RackId, TopicId, TopicName, UnixMillis};
 use rivven_metadata::security::{Operation, Principal, ResourceType};
 use rivven_metadata::{MetadataLevel, TopicRecord};
 
@@ -55,6 +55,11 @@ impl TopicCatalog for Catalog {
 
     fn allows_extensions(&self) -> bool {
         self.0.current().level() >= MetadataLevel::FOURTH
+    }
+
+    fn mirrored_until(&self, topic: TopicId) -> Option<UnixMillis> {
+        let promoted_at = self.0.current().mirrors().topic(topic)?.promoted_at;
+        Some(promoted_at.unwrap_or(UnixMillis(i64::MAX)))
     }
 
     fn overrides(&self, group: &GroupId) -> GroupOverrides {
