@@ -47,9 +47,12 @@ pub(super) async fn run(
             .map(|id| id.to_string())
             .unwrap_or_default(),
     );
-    match before.keys().find(|name| {
-        name.starts_with(&source) && !name.contains("/loans/") && !after.contains_key(*name)
-    }) {
+    // A loan belongs to its borrower. An earlier one's failed deletion of it may take effect late.
+    let is_loan = |name: &str| name.contains("/loans/") || name.contains("/loan-copies/");
+    match before
+        .keys()
+        .find(|name| name.starts_with(&source) && !is_loan(name) && !after.contains_key(*name))
+    {
         Some(name) => Err(("a restore deletes nothing of its source", name.clone())),
         None => checked,
     }
