@@ -35,14 +35,14 @@ impl Tally {
     /// followed by the SplitMix64 finalizer because a sum needs well-mixed terms. It detects
     /// accidents, not attacks.
     pub(crate) fn of<T: Serialize>(kind: Kind, record: &T) -> Self {
-        let seed = Fnv(Self {
+        let mut fnv = Fnv(Self {
             hash: 0xcbf2_9ce4_8422_2325 ^ (kind as u64),
             bytes: RECORD_OVERHEAD_BYTES,
         });
         // The sink accepts all bytes, so encoding cannot fail; if it did, every node would still compute
         // the same number.
         let Self { hash, bytes } =
-            postcard::to_extend(record, seed).map_or_else(|_| Self::default(), |fnv| fnv.0);
+            postcard::to_extend(record, &mut fnv).map_or_else(|_| Self::default(), |()| fnv.0);
         let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         let hash = hash ^ (hash >> 31);

@@ -42,8 +42,7 @@ pub enum WireError {
 
 /// Encodes `value` with the given version. Fails if the result exceeds `max` bytes.
 pub fn encode<T: Serialize>(version: u8, value: &T, max: usize) -> Result<Bytes, WireError> {
-    let bytes = postcard::to_extend(value, vec![version])
-        .map_err(|e| WireError::Malformed(e.to_string()))?;
+    let bytes = encode_into(version, value, Vec::new())?;
     if bytes.len() > max {
         return Err(WireError::TooLong {
             length: bytes.len(),
@@ -60,7 +59,8 @@ pub fn encode_into<T: Serialize, S: Extend<u8>>(
     mut sink: S,
 ) -> Result<S, WireError> {
     sink.extend([version]);
-    postcard::to_extend(value, sink).map_err(|e| WireError::Malformed(e.to_string()))
+    postcard::to_extend(value, &mut sink).map_err(|e| WireError::Malformed(e.to_string()))?;
+    Ok(sink)
 }
 
 /// Decodes a message of the given version from at most `max` bytes. A forged collection length

@@ -29,6 +29,7 @@ const AUTHORITY_KEY: [u8; 6] = [0x06, 0x03, 0x55, 0x1d, 0x23, 0x04];
 /// A server's certificate, followed by the intermediate ones.
 pub(super) type Chain = Vec<CertificateDer<'static>>;
 
+#[expect(deprecated, reason = "decision 0002 keeps ring")]
 fn algorithms() -> WebPkiSupportedAlgorithms {
     ring::default_provider().signature_verification_algorithms
 }
@@ -213,6 +214,7 @@ mod tests {
     use super::*;
 
     /// The CA, and the chain that a server for `node-1` with a certificate from it shows.
+    #[expect(deprecated, reason = "decision 0002 keeps ring")]
     fn issue() -> (Chain, Chain) {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

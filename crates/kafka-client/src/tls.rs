@@ -13,6 +13,7 @@ use rustls::{
 use crate::error::Fault;
 
 /// Starts a configuration that verifies the server's host name, and its certificate against `roots`.
+#[expect(deprecated, reason = "decision 0002 keeps ring")]
 pub fn builder(
     roots: RootCertStore,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {

@@ -154,6 +154,7 @@ impl ServerTlsBuilder {
         files.chain(&self.client_ca).chain(&self.revocation_list)
     }
 
+    #[expect(deprecated, reason = "decision 0002 keeps ring")]
     fn parse(&self, contents: &FileContents) -> Result<Loaded, FileError> {
         let invalid = |reason: &str| FileError::new(&self.certificate, reason);
         let key = contents.server_key(&self.certificate, &self.key)?;

@@ -240,8 +240,7 @@ impl PartitionPlacer {
         // The topic's current assignments, to restore if a partition cannot be placed.
         let mut before: Vec<ReplicaSlots> = Vec::new();
         if self.ledger.topic_totals().replicas > 0 {
-            let held =
-                |partition| ReplicaSlots::from_slice(self.ledger.focused_replicas(partition));
+            let held = |partition| ReplicaSlots::from(self.ledger.focused_replicas(partition));
             before = (0..partitions).map(held).collect();
         }
         self.ledger.reserve(count);
@@ -435,7 +434,7 @@ impl PartitionPlacer {
             let position = |slot: &Slot| self.ledger.position_of_slot(*slot);
             survivors.extend(held.iter().filter_map(position).take(replication_factor));
             if survivors.len() == replication_factor && held.len() == replication_factor {
-                return Ok(ReplicaSlots::from_slice(held));
+                return Ok(ReplicaSlots::from(held));
             }
         }
         let chosen = self.choose(key, partition, replication_factor, &survivors)?;

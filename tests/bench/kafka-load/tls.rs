@@ -17,6 +17,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub(crate) struct Tls(Arc<ClientConfig>);
 
 impl Tls {
+    #[expect(deprecated, reason = "decision 0002 keeps ring")]
     pub(crate) fn new(ca_file: &str) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         let certificates = CertificateDer::pem_file_iter(ca_file);

@@ -371,8 +371,8 @@ async fn restart_once() -> Result<f64, Failure> {
     let mut cluster = Cluster::start(3, "default").await?;
     let leader = cluster.leader().await?;
     fill(&cluster, leader, ENTRIES).await?;
-    for node in 0..3 {
-        cluster.nodes[node].kill();
+    for node in &mut cluster.nodes[..3] {
+        node.kill();
     }
     let started = Instant::now();
     for node in 0..3 {

@@ -356,8 +356,6 @@ pub(crate) fn mass_failure(count: u32) -> f64 {
     eprintln!("foca: half of {count} nodes die at once");
     let mut network = Network::new(1, count, true);
     network.run(3_000_000);
-    for node in count as usize / 2..count as usize {
-        network.nodes[node] = None;
-    }
+    network.nodes[count as usize / 2..count as usize].fill_with(|| None);
     network.until_all_know(count as usize / 2 - 1, 60.0)
 }

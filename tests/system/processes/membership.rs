@@ -84,8 +84,9 @@ impl Load {
         let client = KafkaClient::new(cluster.bootstrap());
         let producer = Producer::start(&client, &self.topic, &options).await;
         let mut producer = pass(cluster, producer);
-        for number in self.written..self.written + RECORDS {
-            pass(cluster, producer.send(number, &self.records[number]).await);
+        let records = &self.records[self.written..self.written + RECORDS];
+        for (number, record) in (self.written..).zip(records) {
+            pass(cluster, producer.send(number, record).await);
         }
         pass(cluster, producer.finish().await);
         self.written += RECORDS;

@@ -13,7 +13,7 @@ use crate::{
 };
 
 fn encoded_bytes(value: &impl serde::Serialize) -> usize {
-    postcard::to_extend(value, Vec::new()).unwrap().len()
+    postcard::serialized_size(value).unwrap()
 }
 
 fn client(text: &str) -> ClientInfo {

@@ -56,7 +56,7 @@ impl PartitionQuota {
         };
         match self
             .creating
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, fits)
         {
             Ok(_) => Ok(Reserved { quota: self, count }),
             Err(creating) => Err(CoordinatorError::TooManyPartitions {

@@ -419,7 +419,7 @@ mod tests {
             TopicName::new("x".repeat(250)),
             Err(InvalidId::TooLong { .. })
         ));
-        let bytes = postcard::to_stdvec("a b").unwrap();
+        let bytes = postcard::to_vec("a b").unwrap();
         assert!(postcard::from_bytes::<NodeName>(&bytes).is_err());
     }
 

@@ -136,6 +136,7 @@ impl Certificates {
     }
 }
 
+#[expect(deprecated, reason = "decision 0002 keeps ring")]
 pub(super) fn client_config(
     ca: &str,
     version: &'static SupportedProtocolVersion,

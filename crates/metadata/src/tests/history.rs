@@ -90,7 +90,7 @@ fn every_election_that_may_lose_records_is_recorded_from_level_6_on() {
                 claims,
             },
         });
-        let epoch = Some(c.partition(partition).leader_epoch).filter(|_| level == 6);
+        let epoch = (level == 6).then_some(c.partition(partition).leader_epoch);
         c.fence(2);
         c.unfence(2);
         assert_eq!(c.state().last_unclean_election(&partition), epoch);

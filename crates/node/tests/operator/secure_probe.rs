@@ -44,6 +44,7 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
+    #[expect(deprecated, reason = "decision 0002 keeps ring")]
     pub(crate) fn new(ca_file: &Path, kafka: SocketAddr, admin: SocketAddr) -> Self {
         let mut roots = RootCertStore::empty();
         let ca = CertificateDer::from_pem_file(ca_file).unwrap();

@@ -99,7 +99,7 @@ pub(super) struct Model<'a> {
     pub(super) now: Duration,
     /// Sorted by id.
     pub(super) nodes: Vec<Load<'a>>,
-    pub(super) replicas: Vec<SmallVec<[usize; 4]>>,
+    pub(super) replicas: Vec<SmallVec<usize, 4>>,
     pub(super) freedom: Vec<Freedom>,
     /// The weight of the nodes that take replicas.
     weight: u64,
@@ -179,7 +179,7 @@ impl<'a> Model<'a> {
             .replicas
             .iter()
             .filter_map(|id| self.index_of(*id));
-        let replicas: SmallVec<[usize; 4]> = known.collect();
+        let replicas: SmallVec<usize, 4> = known.collect();
         let is_whole = (partition.replicas.iter()).all(|id| partition.in_sync.contains(id));
         self.freedom.push(match partition.bytes {
             _ if partition.is_pinned || replicas.len() < partition.replicas.len() => Freedom::Fixed,

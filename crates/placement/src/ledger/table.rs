@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use crate::ledger::Slot;
 
 /// The nodes that hold a partition, preferred leader first. Up to four are stored inline.
-pub(crate) type ReplicaSlots = SmallVec<[Slot; 4]>;
+pub(crate) type ReplicaSlots = SmallVec<Slot, 4>;
 
 /// One topic's partitions and their replicas, sorted by partition index. Most are appended in
 /// order.
@@ -44,8 +44,7 @@ impl Table {
     pub(crate) fn push(&mut self, partition: u32, replicas: &[Slot]) -> bool {
         let last = self.rows.last().is_none_or(|(last, _)| *last < partition);
         if last {
-            self.rows
-                .push((partition, ReplicaSlots::from_slice(replicas)));
+            self.rows.push((partition, ReplicaSlots::from(replicas)));
         }
         last
     }
@@ -55,11 +54,11 @@ impl Table {
     pub(crate) fn replace(&mut self, partition: u32, replicas: &[Slot]) -> ReplicaSlots {
         match self.find(partition) {
             Ok(at) if replicas.is_empty() => self.rows.remove(at).1,
-            Ok(at) => std::mem::replace(&mut self.rows[at].1, ReplicaSlots::from_slice(replicas)),
+            Ok(at) => std::mem::replace(&mut self.rows[at].1, ReplicaSlots::from(replicas)),
             Err(at) => {
                 if !replicas.is_empty() {
                     self.rows
-                        .insert(at, (partition, ReplicaSlots::from_slice(replicas)));
+                        .insert(at, (partition, ReplicaSlots::from(replicas)));
                 }
                 ReplicaSlots::new()
             }

@@ -363,7 +363,7 @@ impl Balancer {
         }
         let choice = Choice::new(request)?;
         self.rack_fills.settle();
-        let mut chosen = Few::from_slice(request.survivors);
+        let mut chosen = Few::from(request.survivors);
         self.picks.clear();
         // `served` lists the racks that got a replica in the current round over the racks.
         // `exhausted` lists those that cannot take any.

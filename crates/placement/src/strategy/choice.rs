@@ -12,7 +12,7 @@ use crate::ledger::topology::Topology;
 use crate::ledger::{Ledger, Loads, NodeLoad};
 
 /// A short list of node indices, rack indices or per-rack counts. Up to four are stored inline.
-pub(crate) type Few = SmallVec<[usize; 4]>;
+pub(crate) type Few = SmallVec<usize, 4>;
 
 /// A partition to place, with the placer's current state.
 #[derive(Debug, Clone, Copy)]
@@ -79,8 +79,8 @@ impl<'a> Choice<'a> {
             topic_totals: after(ledger.topic_totals()),
             totals: after(ledger.totals()),
             chosen: Few::new(),
-            used: Few::from_elem(0, topology.racks.len()),
-            open: Few::from_slice(&topology.eligible),
+            used: std::iter::repeat_n(0, topology.racks.len()).collect(),
+            open: Few::from(topology.eligible.as_slice()),
         };
         if choice.rules.cap != u64::MAX {
             for (seat, rack) in topology.seats.iter().zip(&topology.rack_of) {

@@ -28,7 +28,9 @@ impl Loans {
         let is_within = self.0.fetch_add(1, Ordering::Relaxed) < limit;
         of_file.0.fetch_add(1, Ordering::Relaxed);
         let loans = [self.clone(), of_file.clone()];
-        Some(Loan { file, loans }).filter(|_| is_within)
+        // A refused loan is dropped here, which takes it off the counts again.
+        let loan = Loan { file, loans };
+        is_within.then_some(loan)
     }
 }
 

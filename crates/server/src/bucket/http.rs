@@ -45,12 +45,17 @@ impl Proxy {
     /// Returns `None` unless `url` names such a proxy. `exceptions` has the form of `NO_PROXY`.
     pub(crate) fn new(url: &str, exceptions: &str, takes_http: bool) -> Option<Self> {
         let anywhere = hyper::Uri::from_static("https://bucket.invalid");
-        let target = Matcher::builder().https(url).build().intercept(&anywhere)?;
+        let target = Matcher::builder()
+            .https(url)
+            .build_lossy()
+            .intercept(&anywhere)?;
         let mut matcher = Matcher::builder().https(url);
         if takes_http {
             matcher = matcher.http(url);
         }
-        let matcher = matcher.no(format!("{LINK_LOCAL},{exceptions}")).build();
+        let matcher = matcher
+            .no(format!("{LINK_LOCAL},{exceptions}"))
+            .build_lossy();
         (target.uri().scheme_str() == Some("http")).then_some(Self { target, matcher })
     }
 }

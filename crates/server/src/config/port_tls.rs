@@ -115,6 +115,7 @@ impl PortFiles {
 }
 
 /// Verifies a server's chain as a client would that trusts `authorities`, except for the host name.
+#[expect(deprecated, reason = "decision 0002 keeps ring")]
 pub(crate) fn verify(
     chain: &[CertificateDer<'static>],
     authorities: Vec<CertificateDer<'static>>,

@@ -57,7 +57,7 @@ impl RestartCheck {
     pub(super) fn new(input: &Input, loaded: &Loaded) -> Self {
         let file = input.file.clone();
         let mut check = Self {
-            file: file.map(|(path, text)| (path.clone(), Some(text).filter(|_| !path.is_file()))),
+            file: file.map(|(path, text)| (path.clone(), (!path.is_file()).then_some(text))),
             environment: input.environment.clone(),
             has_overrides: input.has_overrides,
             flags: input.flags.clone(),

@@ -88,6 +88,7 @@ impl Source {
 }
 
 /// TLS that trusts the CAs in a file, or else those of the system.
+#[expect(deprecated, reason = "decision 0002 keeps ring")]
 pub(crate) fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(match ca_file {

@@ -90,9 +90,9 @@ impl AntiEntropy {
         sums: &[u8],
     ) -> Result<(), DropReason> {
         let mut buckets = [0u8; BUCKETS / 8];
-        let theirs = sums.chunks_exact(4);
+        let theirs = sums.as_chunks::<4>().0.iter();
         for (bucket, (theirs, ours)) in theirs.zip(cx.table().sums()).enumerate() {
-            if theirs != ours.to_be_bytes() {
+            if *theirs != ours.to_be_bytes() {
                 set_bit(&mut buckets, bucket);
             }
         }

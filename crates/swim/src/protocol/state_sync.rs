@@ -196,7 +196,8 @@ impl StateSync {
             }
             StateMessage::Sums([]) => {}
             StateMessage::Sums(theirs) => {
-                let pairs = theirs.chunks_exact(4).zip(self.store.sums()).enumerate();
+                let theirs = theirs.as_chunks::<4>().0.iter().copied();
+                let pairs = theirs.zip(self.store.sums()).enumerate();
                 let differing = pairs.filter(|(_, (theirs, ours))| theirs != ours);
                 let buckets = differing.fold(0, |bits, (bucket, _)| bits | 1 << bucket);
                 self.offer_buckets(cx, incoming, buckets, buckets)?;

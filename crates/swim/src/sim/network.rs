@@ -387,12 +387,12 @@ impl Simulation {
     /// Mixes bytes into the trace hash. It takes eight at a time, because every datagram is hashed.
     pub(super) fn mix(&mut self, bytes: &[u8]) {
         let mut hash = self.hash ^ bytes.len() as u64;
-        let mut words = bytes.chunks_exact(8);
-        for word in &mut words {
-            let word = word.try_into().map_or(0, u64::from_le_bytes);
+        let (words, rest) = bytes.as_chunks::<8>();
+        for &word in words {
+            let word = u64::from_le_bytes(word);
             hash = crate::table::round::mix(hash ^ word);
         }
-        let rest = words.remainder().iter();
+        let rest = rest.iter();
         self.hash = rest.fold(hash, |hash, byte| {
             (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
         });

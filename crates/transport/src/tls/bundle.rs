@@ -195,6 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(deprecated, reason = "decision 0002 keeps ring")]
     fn nodes_refuse_tls_1_2_even_if_rustls_is_built_with_it() {
         let config = TlsConfig::self_signed("orders").unwrap();
         let bundle = TlsBundle::load(&config, &NodeName::new("a").unwrap()).unwrap();

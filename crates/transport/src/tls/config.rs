@@ -184,6 +184,7 @@ impl TlsConfig {
         super::bundle::TlsBundle::load_from(self, node, contents).map(drop)
     }
 
+    #[expect(deprecated, reason = "decision 0002 keeps ring")]
     pub(super) fn provider(&self) -> Arc<CryptoProvider> {
         let chosen = self.provider.as_ref().map(|provider| provider.0.clone());
         Arc::new(chosen.unwrap_or_else(ring::default_provider))

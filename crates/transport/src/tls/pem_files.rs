@@ -140,6 +140,7 @@ impl FileContents {
 
     /// A certificate chain, in any order, with its private key. The key is RSA, ECDSA or Ed25519,
     /// unencrypted, in PKCS#8, PKCS#1 or SEC1 format. Both paths may name the same file.
+    #[expect(deprecated, reason = "decision 0002 keeps ring")]
     pub fn client_key(&self, certificate: &Path, key: &Path) -> Result<CertifiedKey, FileError> {
         let chain = self.certificates(certificate)?;
         let private = self.parse(key, formats::private_key)?;

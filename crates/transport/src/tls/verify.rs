@@ -286,6 +286,7 @@ impl ClientCertVerifier for PeerVerifier {
 }
 
 /// Checks that the certificate `issued` verifies against the CA certificate `authority`.
+#[expect(deprecated, reason = "decision 0002 keeps ring")]
 pub(super) fn check_issued(authority: &str, issued: &str) -> Result<(), TransportError> {
     let verify_chain = || {
         let anchors = anchors(&certificates(authority.as_bytes())?)?;

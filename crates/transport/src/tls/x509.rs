@@ -119,6 +119,7 @@ impl CertificateInfo {
     }
 
     /// Whether it names `issuer` as its issuer, and has a signature of that certificate's key.
+    #[expect(deprecated, reason = "decision 0002 keeps ring")]
     pub fn is_signed_by(&self, issuer: &Self) -> bool {
         let Ok(key) = RawPublicKeyEntity::try_from(&issuer.public_key) else {
             return false;

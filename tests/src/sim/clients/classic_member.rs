@@ -233,6 +233,6 @@ fn decode(assignment: &[u8]) -> BTreeSet<PartitionId> {
         let index = u32::from_be_bytes(index.try_into().ok()?);
         Some(PartitionId::new(topic, index))
     };
-    let parts = assignment.chunks_exact(PARTITION_BYTES);
-    parts.filter_map(partition).collect()
+    let parts = assignment.as_chunks::<PARTITION_BYTES>().0.iter();
+    parts.filter_map(|part| partition(part)).collect()
 }

@@ -19,7 +19,7 @@ const MIN_PAUSE_MILLIS: u64 = 3_000;
 
 /// Takes one node down after another, until the task is aborted. `only` selects the steps.
 pub(crate) async fn run(ctx: Arc<RunContext>, seed: u64, only: Option<Vec<u64>>) {
-    for step in FIRST_STEP.. {
+    for step in FIRST_STEP..u64::MAX {
         let mut rng = Rng::new(mix(seed, step));
         let pause = Duration::from_millis(MIN_PAUSE_MILLIS) + up_to(&mut rng, MIN_PAUSE_MILLIS);
         tokio::time::sleep(pause).await;

@@ -49,7 +49,7 @@ impl Nemesis {
     /// Runs until the task is aborted.
     pub(crate) async fn run(mut self) {
         let mut lull_at = self.ctx.millis() + self.plan.busy_millis;
-        for step in 0.. {
+        for step in 0..u64::MAX {
             self.rng = Rng::new(mix(self.seed, step));
             let pause = self.rng.below(self.plan.mean_pause_millis * 2);
             tokio::time::sleep(Duration::from_millis(1 + pause)).await;

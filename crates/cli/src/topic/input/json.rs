@@ -151,8 +151,8 @@ fn invisible_at(bytes: &[u8]) -> Option<String> {
 pub(super) fn parse(object: &[u8], record: &mut Record) -> Result<(), String> {
     serde_json::from_slice::<IgnoredAny>(object).map_err(|error| explain(&error, object))?;
     let mut seen = Vec::new();
-    for pair in parts(object).chunks_exact(2) {
-        let (name, json) = (serde_json::from_slice::<String>(pair[0]), pair[1]);
+    for &[name, json] in parts(object).as_chunks::<2>().0 {
+        let name = serde_json::from_slice::<String>(name);
         let name = name.map_err(|_| "the name of a field is not UTF-8")?;
         let in_field = |reason: String| format!("field `{name}`: {reason}");
         let field = match name.as_str() {
@@ -263,7 +263,7 @@ fn headers(json: &[u8]) -> Result<Vec<Header>, String> {
         (b"null", _) => Ok(Vec::new()),
         ([b'[', ..], Some([b'{', ..])) => serde_json::from_slice(json).map_err(|e| e.to_string()),
         ([b'[' | b'{', ..], _) if parts.len().is_multiple_of(2) => {
-            parts.chunks_exact(2).map(one).collect()
+            parts.chunks(2).map(one).collect()
         }
         _ => Err("expected a list of {\"key\": ..., \"value\": ...}".to_owned()),
     }

@@ -8,7 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use tokio::sync::Notify;
 
 use crate::runtime::guard;
@@ -71,10 +71,10 @@ impl Checksums {
             .map_or(Ok(()), |reason| Err(io::Error::other(reason)))
     }
 
-    fn report(&self, reason: String) -> io::Result<()> {
+    fn report(&self, reason: String) -> Result<(), BackendError> {
         self.pages.damage.get_or_init(|| reason);
         self.on_damage.notify_one();
-        self.check_intact()
+        Ok(self.check_intact()?)
     }
 
     fn with_sums<T>(&self, pages: Range<usize>, edit: impl FnOnce(&mut [u32]) -> T) -> T {
@@ -105,11 +105,11 @@ impl Checksums {
 }
 
 impl StorageBackend for Checksums {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.check_intact()?;
         if let Err(error) = self.file.read(offset, out) {
             return self.report(format!("the page at byte {offset} cannot be read: {error}"));
@@ -132,19 +132,19 @@ impl StorageBackend for Checksums {
         }
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         self.check_intact()?;
         let _scrub = guard(&self.pages.scrubbed);
         guard(&self.pages.sums).truncate(pages_of(length, 0).start);
         self.file.set_len(length)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.check_intact()?;
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.check_intact()?;
         let sums = sums_of(offset, data);
         let _scrub = guard(&self.pages.scrubbed);

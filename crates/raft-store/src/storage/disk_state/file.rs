@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, RwLock};
 
 use redb::{
-    CompactionError, Database, Durability, ReadTransaction, ReadableDatabase as _, ReadableTable,
-    StorageBackend as _, TableDefinition, WriteTransaction,
+    CompactionError, CompactionMode, Database, Durability, ReadTransaction, ReadableDatabase as _,
+    ReadableTable, StorageBackend as _, TableDefinition, WriteTransaction,
 };
 use rivven_core_types::{Incarnation, Unpoisoned as _, wire};
 use serde::{Deserialize, Serialize};
@@ -304,7 +304,12 @@ impl StateFile {
 
     /// Gives the free pages back to the file system, unless a read is in progress.
     pub(super) fn compact(&self) -> Result<(), RaftStoreError> {
-        match self.database.write().unpoisoned().compact() {
+        match self
+            .database
+            .write()
+            .unpoisoned()
+            .compact(CompactionMode::Balanced)
+        {
             Ok(_) => {}
             Err(CompactionError::TransactionInProgress) => return Ok(()),
             Err(error) => return Err(failed(&self.path, "compact", error)),
@@ -312,6 +317,7 @@ impl StateFile {
         let bytes = self
             .backend
             .len()
+            .map_err(io::Error::from)
             .map_err(RaftStoreError::io("read", &self.path))?;
         guard(&self.space).note_compacted(bytes);
         Ok(())

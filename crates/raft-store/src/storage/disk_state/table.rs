@@ -221,8 +221,8 @@ impl<'a> DiskTable<'a> {
         RaftStoreError,
     > {
         let pairs = match &self.access {
-            Access::Read(table) => table.range::<&[u8]>((start, end)),
-            Access::Write(table) => table.range::<&[u8]>((start, end)),
+            Access::Read(table) => table.range((start, end)),
+            Access::Write(table) => table.range((start, end)),
         };
         let pairs = pairs.map_err(|error| self.unreadable(error))?;
         // redb may repeat an error for ever, and a caller that only counts would never end.

@@ -12,7 +12,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
-use redb::{Database, StorageBackend};
+use redb::{BackendError, Database, StorageBackend};
 use rivven_core_types::{Shortage, VfsFile};
 
 use crate::runtime::guard;
@@ -96,12 +96,12 @@ impl VfsBackend {
         &self,
         run: impl FnOnce() -> io::Result<()>,
         operation: impl FnOnce() -> Operation,
-    ) -> io::Result<()> {
+    ) -> Result<(), BackendError> {
         let is_first = guard(&self.deferred).is_empty();
         if is_first {
             match run() {
                 Err(error) if Shortage::of(&error) == Some(Shortage::Space) => {}
-                done => return done,
+                done => return Ok(done?),
             }
         }
         guard(&self.deferred).push_back(operation());
@@ -117,7 +117,7 @@ fn index_of(position: u64, start: u64, buffer: &[u8]) -> usize {
 }
 
 impl StorageBackend for VfsBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         let deferred = guard(&self.deferred);
         let after = |length: u64, operation: &Operation| match operation {
             Operation::Write(offset, data) => length.max(offset + data.len() as u64),
@@ -127,11 +127,11 @@ impl StorageBackend for VfsBackend {
         Ok(deferred.iter().fold(self.file.len()?, after))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let deferred = guard(&self.deferred);
         if deferred.is_empty() {
             drop(deferred);
-            return self.file.read_exact_at(out, offset);
+            return Ok(self.file.read_exact_at(out, offset)?);
         }
         let (stored, rest) = out.split_at_mut(index_of(self.file.len()?, offset, out));
         self.file.read_exact_at(stored, offset)?;
@@ -153,15 +153,15 @@ impl StorageBackend for VfsBackend {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.run_or_defer(|| self.file.set_len(len), || Operation::SetLen(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.run_or_defer(|| self.sync(), || Operation::Sync)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.run_or_defer(
             || self.file.write_all_at(data, offset),
             || Operation::Write(offset, data.to_vec()),

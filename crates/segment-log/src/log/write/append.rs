@@ -70,7 +70,7 @@ impl WriteBuffer {
             self.bytes.extend_from_slice(&rest);
         }
         self.length += header.total_bytes;
-        let marker = Some(batch).filter(|_| header.is_control());
+        let marker = header.is_control().then_some(batch);
         self.headers
             .push((header, marker.and_then(transactions::outcome_of)));
         header.end_offset()

@@ -140,7 +140,7 @@ impl Progress {
             (_, Some(offset), _) | (_, None, Start::Offset(offset)) => offset,
             (_, None, Start::Oldest) => log_start,
             (_, None, Start::Time(time)) => {
-                this.not_before = Some(time).filter(|_| !query.is_newest_first());
+                this.not_before = (!query.is_newest_first()).then_some(time);
                 at_time.unwrap_or(end)
             }
         });

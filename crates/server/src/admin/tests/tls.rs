@@ -42,6 +42,7 @@ async fn exchange(
     Ok(response)
 }
 
+#[expect(deprecated, reason = "decision 0002 keeps ring")]
 async fn https(
     address: SocketAddr,
     ca: &CertificateAuthority,

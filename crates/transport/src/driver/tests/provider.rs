@@ -39,6 +39,7 @@ async fn two_self_signed_configurations_are_told_how_to_trust_each_other() {
 }
 
 #[tokio::test]
+#[expect(deprecated, reason = "decision 0002 keeps ring")]
 async fn the_chosen_provider_runs_the_handshake() {
     let tls = TlsConfig::self_signed("c").unwrap();
     let only = |group| {
@@ -59,6 +60,7 @@ async fn the_chosen_provider_runs_the_handshake() {
 }
 
 #[tokio::test]
+#[expect(deprecated, reason = "decision 0002 keeps ring")]
 async fn an_unsuitable_provider_fails_the_bind() {
     let error = async |cipher_suites: Vec<SupportedCipherSuite>, quic| {
         let provider = CryptoProvider {
