@@ -26,7 +26,7 @@ pub(crate) const COMMAND: Command = Command {
         A figure that misses its target makes the exit code 1. Figures of a busy machine are noisy:\n\
         compare ratios within one run, and medians of several.\n\
         Benches are built with the profile profiling; RIVVEN_NODE names another node binary.\n\n\
-        The bench kafka needs a JDK 17, Maven, OpenSSL 3 and Python 3.11, and takes these options:\n  \
+        The bench kafka needs a JDK 25, Maven 3.10, OpenSSL 3 and Python 3.15, and takes these options:\n  \
         --loads A,B       headline (small, java, bulk, tls, links, links-1, consume, steady, tail,\n                    \
         paced, hot-paced), catch-up, first, spread, hot-batched, hot, idle, failover,\n                    \
         transactions (default all). links and links-1 need root. One load of\n                    \
@@ -41,10 +41,10 @@ pub(crate) const COMMAND: Command = Command {
         --warm-seconds S  Bound of Kafka's warm-up (default 900)\n  \
         --dir DIR         For data, logs and results.json (default target/bench-kafka)\n  \
         --publish         Runs nothing, and writes DIR's results into docs/internals/benchmarks/kafka.md\n\n\
-        The bench security needs Python 3.11. It takes --turns (3), --seconds (2) and --dir, and:\n  \
+        The bench security needs Python 3.15. It takes --turns (3), --seconds (2) and --dir, and:\n  \
         --loads A,B       bulk, small, half-open, scram, plain (default all)\n  \
         --connections N   Connections of each flood (default 5000)\n\
-        \nThe bench scale needs Python 3.11; docs/internals/scalability.md describes it.\n\
+        \nThe bench scale needs Python 3.15; docs/internals/scalability.md describes it.\n\
         The bench queues needs what kafka needs. It takes --systems, --turns (2), --seconds (5), --warm-up (120) and --dir.\n\
         The bench healing needs what kafka needs, and a C compiler. It takes --parts (moves, slow-disk),\n\
         --systems (rivven, kafka-fsync, kafka), --seconds (20), --throttle (10MiB) and --dir.\n\

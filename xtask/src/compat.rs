@@ -18,7 +18,7 @@ pub(crate) const COMMAND: Command = Command {
         --list        Names the scenarios\n  \
         --reuse       Takes Kafka's results from an earlier run, if the client's scenarios are unchanged\n  \
         --kafka-only  Only records Kafka's results\n\n\
-        Tests the program $RIVVEN_NODE, or else builds rivven-node. Needs a JDK, Maven and Python 3.11\n\
+        Tests the program $RIVVEN_NODE, or else builds rivven-node. Needs a JDK, Maven and Python 3.15\n\
         ($RIVVEN_PYTHON, default python3); some clients need Go, Node.js, kcat or confluent-kafka.\n\
         `.ci/with-tools cargo xtask compat` installs them. Results and logs stay in target/compat/run.",
     passes_on: false,
@@ -28,10 +28,10 @@ pub(crate) const COMMAND: Command = Command {
 /// The command that runs a Python module, which may be one of `tests/compat` or `tests/bench`.
 pub(crate) fn python_module(module: &str) -> Result<Process, Failure> {
     let python = python();
-    let version_check = "import sys; sys.exit(sys.version_info < (3, 11))";
+    let version_check = "import sys; sys.exit(sys.version_info < (3, 15))";
     if !works(Process::new(&python).args(["-c", version_check])) {
         return Err(Failure::new(format!(
-            "{python} is missing or older than Python 3.11; RIVVEN_PYTHON names another"
+            "{python} is missing or older than Python 3.15; RIVVEN_PYTHON names another"
         )));
     }
     let mut command = Process::new(python);

@@ -137,12 +137,13 @@ fn is_installed(name: &str, probe: &mut Process, report: &mut Report) -> bool {
 fn lint_python(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(), Failure> {
     let all = checked(files, "py");
     let sources: Vec<&Path> = all.iter().copied().filter(|file| !is_test(file)).collect();
-    let ruff = "check --no-cache --isolated --line-length 100 --select E,F,W,B,I,UP";
-    let format = "format --no-cache --isolated --line-length 100 --diff";
+    let style = "--no-cache --isolated --target-version py315 --line-length 100";
+    let ruff = format!("check {style} --select E,F,W,B,I,UP");
+    let format = format!("format {style} --diff");
     let mypy = "--strict --implicit-reexport --cache-dir target/mypy";
     for (linter, arguments, files) in [
-        ("ruff", ruff, &all),
-        ("ruff", format, &all),
+        ("ruff", ruff.as_str(), &all),
+        ("ruff", format.as_str(), &all),
         ("mypy", mypy, &sources),
     ] {
         let module = || {
@@ -207,7 +208,7 @@ fn lint_java(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(), 
 
 /// Has Maven fetch the dependencies of the project in `folder` and write their paths to `list`.
 fn class_path(folder: &Path, list: &Path) -> Result<String, Failure> {
-    const GOAL: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath";
+    const GOAL: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath";
     let mut maven = Process::new("mvn");
     let options = std::env::var("MAVEN_OPTS").unwrap_or_default();
     maven.env("MAVEN_OPTS", format!("{QUICK_JVM} {options}"));

@@ -1,6 +1,6 @@
 module rivven/bench/dragonboat
 
-go 1.26.0
+go 1.27.0
 
 require github.com/lni/dragonboat/v3 v3.3.8
 

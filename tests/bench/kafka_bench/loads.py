@@ -86,7 +86,7 @@ class Stage:
     links: Links | None = None
 
     @property
-    def short(self) -> "Stage":
+    def short(self) -> Stage:
         return dataclasses.replace(self, seconds=self.short_seconds)
 
     def wait_until_whole(self) -> None:

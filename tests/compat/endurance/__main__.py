@@ -123,7 +123,7 @@ def take_over(world: World, site: Site, promised: list[int]) -> None:
     check_history(world, site, promised)
     ends = records.check_at_rest(site)
     # The queue may skip only the jobs that the first worker has had, and that the site still has.
-    worked = list(map(min, world.applications.worked, records.committed(site)))
+    worked = list(map(min, world.applications.worked, records.committed(site), strict=True))
     applications = Applications(site, ends, worked)
     time.sleep(10)
     applications.finish()

@@ -52,7 +52,7 @@ def count_brokers(port: int) -> int:
     request = struct.pack(">hhihi", 3, 1, 0, -1, 0)
     try:
         return int(struct.unpack_from(">i", ask(port, request))[0])
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return 0
 
 

@@ -50,7 +50,7 @@ class Processes:
         self._started.append(process)
         return process
 
-    def __enter__(self) -> "Processes":
+    def __enter__(self) -> Processes:
         return self
 
     def __exit__(

@@ -17,15 +17,15 @@ ROOT = SOURCES.parent.parent
 TARGET = ROOT / "target/compat"
 
 BUILD_SECONDS = 1800
-COPY_JARS = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+COPY_JARS = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"
 # These processes live for minutes, so a quick start matters more than peak speed.
 JVM_FLAGS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xmx768m"]
 TOOLS = {
-    "java": "Java 17 or later",
-    "javac": "a JDK 17 or later",
-    "mvn": "Maven",
-    "go": "Go 1.26 or later",
-    "node": "Node.js 18 or later",
+    "java": "Java 25 or later",
+    "javac": "a JDK 25 or later",
+    "mvn": "Maven 3.10 or later",
+    "go": "Go 1.27 or later",
+    "node": "Node.js 26 or later",
     "npm": "npm",
     "kcat": "kcat",
     "openssl": "OpenSSL 3",
@@ -107,12 +107,6 @@ def flink_class_path() -> str:
 def oldest_class_path() -> str:
     require("Apache Kafka", "java", "mvn")
     return f"{_jars('oldest-', SOURCES / 'oldest/pom.xml')}/*"
-
-
-@functools.cache
-def mirror_maker_class_path() -> str:
-    require("MirrorMaker", "java", "mvn")
-    return f"{_jars('mirror-maker-', SOURCES / 'mirror-maker/pom.xml')}/*"
 
 
 @functools.cache

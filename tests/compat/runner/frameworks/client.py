@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from confluent_kafka import (
     OFFSET_BEGINNING,
@@ -24,7 +24,6 @@ from ..clusters import NODES, Cluster
 from ..processes import Failure, wait_until
 
 REQUEST_SECONDS = 60
-Key = TypeVar("Key")
 # By topic and partition.
 Offsets = dict[tuple[str, int], int]
 
@@ -43,7 +42,9 @@ class Record:
     offset: int = field(default=-1, compare=False)
 
 
-def expect_equal(what: str, found: Mapping[Key, object], expected: Mapping[Key, object]) -> None:
+def expect_equal[Key](
+    what: str, found: Mapping[Key, object], expected: Mapping[Key, object]
+) -> None:
     wrong = [
         f"{key!r:.200}: {found.get(key, 'nothing')!r:.200} "
         f"instead of {expected.get(key, 'nothing')!r:.200}"

@@ -17,7 +17,7 @@ from confluent_kafka.cimpl import NewPartitions
 from ..clusters import HOST, Cluster, free_port
 from ..processes import Command, Failure, tail
 from ..suites import Stage
-from ..toolchain import ROOT, java, mirror_maker_class_path
+from ..toolchain import ROOT, java
 from .client import REQUEST_SECONDS, Client, Offsets, Record, expect_equal, latest
 
 FILES = ROOT / "docs/migration"
@@ -73,7 +73,7 @@ class Worker:
         self.process = self._stage.processes.start(["env", *variables, *command], self.log)
 
     def _java(self, main: str, properties: Path) -> Command:
-        return java(main, properties, log_level="info", path=mirror_maker_class_path())
+        return java(main, properties, log_level="info")
 
     def kill(self) -> None:
         self.process.kill()

@@ -53,7 +53,7 @@ class Operator(Side):
         roots = overview["findings"] + overview["notices"]
         return {it["cause"]: it for root in roots for it in (root, *root["consequences"])}
 
-    def finds(self, cause: str, seconds: float = STEP_SECONDS) -> "Advice":
+    def finds(self, cause: str, seconds: float = STEP_SECONDS) -> Advice:
         found: dict[str, Any] = {}
 
         def is_found() -> bool:
