@@ -24,7 +24,7 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
-const TOOL_VERSION: &str = "0.51.0";
+const TOOL_VERSION: &str = "0.52.0";
 
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let current = Workspace::load()?;

@@ -118,25 +118,23 @@ fn mirror(root: &Path, copy: &Path, patched: &BTreeMap<String, String>) -> Resul
 /// Copies the compiled third-party crates from the normal build, and nothing of the workspace. This
 /// only saves time: cargo checks each fingerprint and rebuilds what is stale or missing.
 fn copy_dependencies(workspace: &Workspace, from: &Path, to: &Path) -> Result<(), Failure> {
-    let fingerprints = files::list(&from.join(".fingerprint"));
-    let units = fingerprints.iter().filter_map(|path| unit_of(path));
-    let third_party = units.filter(|(package, _)| workspace.package(package).is_none());
-    let hashes: BTreeSet<&str> = third_party.map(|(_, hash)| hash).collect();
-    // Fingerprints come last, so that an interrupted copy never marks a partial file as fresh.
-    for folder in ["deps", "build", ".fingerprint"] {
-        for path in files::list(&from.join(folder)) {
-            if unit_of(&path).is_some_and(|(_, hash)| hashes.contains(hash)) {
-                let name = path.file_name().unwrap_or_default();
-                files::copy_tree(&path, &to.join(folder).join(name))?;
+    for package in files::list(&from.join("build")) {
+        let name = package.file_name().unwrap_or_default();
+        if workspace.package(&name.to_string_lossy()).is_some() {
+            continue;
+        }
+        for unit in files::list(&package) {
+            let hash = unit.file_name().unwrap_or_default();
+            let copy = to.join("build").join(name).join(hash);
+            // The fingerprint comes last, so that an interrupted copy never marks a partial file as fresh.
+            for folder in ["out", "run", "fingerprint"] {
+                if unit.join(folder).exists() {
+                    files::copy_tree(&unit.join(folder), &copy.join(folder))?;
+                }
             }
         }
     }
     Ok(())
-}
-
-/// Splits a file name of cargo's, `NAME-HASH` with an optional extension, into name and hash.
-fn unit_of(path: &Path) -> Option<(&str, &str)> {
-    path.file_stem()?.to_str()?.rsplit_once('-')
 }
 
 #[cfg(test)]

@@ -60,11 +60,12 @@ fn build() -> Result<PathBuf, Failure> {
     Ok(profile_dir.join(format!("rivven-node{}", std::env::consts::EXE_SUFFIX)))
 }
 
-/// `target/<profile>`: where the running program is, or the directory above its `deps`.
+/// `target/<profile>`: where the running program is. A test or a benchmark is further down, in
+/// `build/<package>/<hash>/out`.
 fn profile_dir() -> Result<PathBuf, Failure> {
     let program = std::env::current_exe()?;
     let dir = program.parent().unwrap_or(&program);
-    let above = dir.parent().filter(|_| dir.ends_with("deps"));
+    let above = dir.ancestors().nth(4).filter(|_| dir.ends_with("out"));
     Ok(above.unwrap_or(dir).to_owned())
 }
 
