@@ -214,6 +214,14 @@ impl<'de> Visitor<'de> for ParsedVisitor {
         Ok(Parsed::Typed(value.to_string()))
     }
 
+    fn visit_u128<E: Error>(self, value: u128) -> Result<Parsed, E> {
+        Ok(Parsed::Typed(value.to_string()))
+    }
+
+    fn visit_i128<E: Error>(self, value: i128) -> Result<Parsed, E> {
+        Ok(Parsed::Typed(value.to_string()))
+    }
+
     fn visit_f64<E: Error>(self, value: f64) -> Result<Parsed, E> {
         Ok(Parsed::Typed(value.to_string()))
     }

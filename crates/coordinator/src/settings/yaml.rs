@@ -47,7 +47,10 @@ fn parse(text: &str, path: Option<&Path>) -> Result<ClusterConfig, ConfigError> 
         path: path.clone(),
         reason,
     };
-    let files = serde_saphyr::from_multiple::<File>(text.trim_start_matches('\u{feff}'));
+    // Templates often put numbers and booleans in quotes.
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+    let text = text.trim_start_matches('\u{feff}');
+    let files = serde_saphyr::from_multiple_with_options::<File>(text, options);
     let file = files.map_err(|e| malformed(explain(&e, &scalars)))?.pop();
     let empty = || malformed("it is empty; a configuration begins with `cluster:`".to_owned());
     let mut config = file.ok_or_else(empty)?.cluster;

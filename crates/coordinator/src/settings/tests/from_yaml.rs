@@ -119,6 +119,21 @@ fn ordinary_spellings_are_accepted() {
 }
 
 #[test]
+fn numbers_may_be_quoted_and_names_may_look_like_large_numbers() {
+    let load = |partitions: &str, auto_create: &str| {
+        let text = format!(
+            "cluster:\n  node_id: 20270108084307123456\n  \
+             topic_defaults: {{ partitions: {partitions}, auto_create: {auto_create} }}\n"
+        );
+        serde_json::to_value(ClusterConfig::from_yaml(&text).unwrap()).unwrap()
+    };
+    let plain = load("7", "true");
+    assert_eq!(plain["node_id"], "20270108084307123456");
+    assert_eq!(plain["topic_defaults"]["partitions"], 7);
+    assert_eq!(load("'7'", "\"true\""), plain);
+}
+
+#[test]
 fn mistakes_are_explained_in_terms_of_the_file() {
     for (rest, part) in [
         ("  node_id: b\n", "line 3, column 3: node_id is set twice"),

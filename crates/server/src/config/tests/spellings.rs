@@ -8,7 +8,16 @@ fn standalone(rest: &str) -> String {
 
 #[test]
 fn scalars_keep_their_spelling_and_yaml_keeps_its_features() {
-    for name in ["007", "1.10", "no", "0x1F", "12e4567", "1_0", "True"] {
+    for name in [
+        "007",
+        "1.10",
+        "no",
+        "0x1F",
+        "12e4567",
+        "0x50014ee2b5c6a0581234",
+        "1_0",
+        "True",
+    ] {
         let text = format!(
             "# é\ncluster:\n  node_id: &n {name} # x\n  rack: *n\n  mode: standalone\n---\n"
         );
