@@ -11,6 +11,8 @@ use rivven_metadata::TopicOptions;
 /// The base-2 logarithm of the largest zstd window, that of the default level. A high level would
 /// otherwise take ten times the size of a large batch in memory.
 const ZSTD_WINDOW_LOG: u32 = 21;
+/// The magic bytes of a standard LZ4 frame.
+const LZ4_MAGIC: &[u8] = b"\x04\x22\x4d\x18";
 /// The magic bytes of xerial's Snappy framing. Java clients write this header and then several
 /// blocks. librdkafka writes a single block without it.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
@@ -112,6 +114,30 @@ pub fn decompress(
     }
 }
 
+/// Like [`decompress`], but refuses the forms that not every client can read.
+pub fn decompress_produced(
+    codec: Compression,
+    compressed: &[u8],
+    max_bytes: usize,
+) -> Result<Vec<u8>, CompressionError> {
+    match codec {
+        // librdkafka silently skips the records after the first member.
+        Compression::Gzip => {
+            let mut rest = compressed;
+            let decoder = flate2::bufread::GzDecoder::new(&mut rest);
+            let plain = read(decoder, "gzip", max_bytes)?;
+            if !rest.is_empty() {
+                return Err(CompressionError::Corrupt("gzip with a single member"));
+            }
+            Ok(plain)
+        }
+        Compression::Lz4 if !compressed.starts_with(LZ4_MAGIC) => {
+            Err(CompressionError::Corrupt("lz4"))
+        }
+        _ => decompress(codec, compressed, max_bytes),
+    }
+}
+
 fn read(
     decoder: impl std::io::Read,
     codec: &'static str,
@@ -127,8 +153,8 @@ fn read(
     Ok(plain)
 }
 
-/// Decompresses an LZ4 frame and rejects a truncated one. Unlike other decoders, `lz4_flex` accepts
-/// the end of input as the end of a frame. An impossible block length is therefore appended to the
+/// Decompresses an LZ4 frame and rejects a truncated one. `lz4_flex` accepts the end of input
+/// as the end of a legacy frame. An impossible block length is therefore appended to the
 /// input. The decoder reaches it only if the frame is incomplete.
 fn lz4(compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>, CompressionError> {
     let mut input = compressed.chain(&[0xff; 4][..]);

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use kafka_protocol::ResponseError as Kafka;
 use rivven_coordinator::batch_rules;
-use rivven_coordinator::codecs::{CompressionError, decompress};
+use rivven_coordinator::codecs::{CompressionError, decompress_produced};
 use rivven_coordinator::metadata::TopicOptions;
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{BatchHeader, Clock as _, Compression, RecordBatch, SystemClock};
@@ -148,7 +148,7 @@ fn apply_rules(
     match batch.header().compression() {
         Compression::None => Ok((0, apply(batch.payload()))),
         codec => {
-            let plain = decompress(codec, batch.payload(), max_plain)?;
+            let plain = decompress_produced(codec, batch.payload(), max_plain)?;
             Ok((plain.len(), apply(&plain)))
         }
     }
