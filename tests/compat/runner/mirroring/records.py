@@ -54,13 +54,15 @@ def high(link: Link) -> None:
         raise Failure("only Kafka's log can be given such a start")
     source.create_on(topic, [3])
     folder = source.cluster.folder / f"data-3/{topic}-0"
-    source.until("the log exists", lambda: any(folder.glob("0*.log")))
+    # Kafka writes the topic's id later than the log, and discards a log without it when it starts.
+    source.until("the log has its topic's id", (folder / "partition.metadata").exists)
     source.kill(3)
     for file in folder.glob("0*"):
         file.unlink()
     (folder / f"{HIGH_START:020}.log").touch()
     source.revive(3)
     source.write(numbered(topic, range(10)))
+    expect("the source's start", source.start_offsets(topic), {(topic, 0): HIGH_START})
     with Rivven(link.cluster.folder.with_name("third"), link.cluster.program) as third:
         for hop in (link, Link(topic, link.cluster, third)):
             hop.add()
