@@ -13,6 +13,9 @@ use rivven_metadata::TopicOptions;
 const ZSTD_WINDOW_LOG: u32 = 21;
 /// The magic bytes of a standard LZ4 frame.
 const LZ4_MAGIC: &[u8] = b"\x04\x22\x4d\x18";
+/// An uncompressed LZ4 block without content, and the mark that ends a frame.
+const LZ4_EMPTY_BLOCK: &[u8] = &[0, 0, 0, 0x80];
+const LZ4_END_MARK: &[u8] = &[0; 4];
 /// The magic bytes of xerial's Snappy framing. Java clients write this header and then several
 /// blocks. librdkafka writes a single block without it.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
@@ -101,7 +104,11 @@ pub fn decompress(
             max_bytes,
         ),
         Compression::Snappy => snappy(compressed, max_bytes),
-        Compression::Lz4 => lz4(compressed, max_bytes),
+        Compression::Lz4 => lz4(compressed, max_bytes).or_else(|error| {
+            // Earlier releases took an empty block for the end mark, and have stored such frames.
+            let blocks = compressed.strip_suffix(LZ4_EMPTY_BLOCK).ok_or(error)?;
+            lz4(&[blocks, LZ4_END_MARK].concat(), max_bytes)
+        }),
         Compression::Zstd => {
             let decoder = zstd::stream::read::Decoder::with_buffer(compressed);
             read(
@@ -131,9 +138,8 @@ pub fn decompress_produced(
             }
             Ok(plain)
         }
-        Compression::Lz4 if !compressed.starts_with(LZ4_MAGIC) => {
-            Err(CompressionError::Corrupt("lz4"))
-        }
+        Compression::Lz4 if compressed.starts_with(LZ4_MAGIC) => lz4(compressed, max_bytes),
+        Compression::Lz4 => Err(CompressionError::Corrupt("lz4")),
         _ => decompress(codec, compressed, max_bytes),
     }
 }

@@ -107,17 +107,20 @@ async fn batches_of_every_codec_are_served_as_they_came() {
 }
 
 #[tokio::test]
-async fn forms_that_librdkafka_cannot_read_are_refused_but_stored_ones_stay_readable() {
+async fn forms_that_some_clients_cannot_read_are_refused_but_stored_ones_stay_readable() {
     let batch = many();
     let plain = batch.payload();
     let (first, second) = plain.split_at(plain.len() / 2);
     let block = lz4_flex::block::compress(plain);
     let length = u32::try_from(block.len()).unwrap().to_le_bytes();
     let legacy_frame = [b"\x02\x21\x4c\x18", &length[..], &block, &[0; 4]].concat();
+    let mut ends_in_empty_block = lz4(plain);
+    *ends_in_empty_block.last_mut().unwrap() = 0x80;
     for (codec, payload) in [
         (GZIP, [gzip(first), gzip(second)].concat()),
         (GZIP, [gzip(&[]), gzip(plain)].concat()),
         (LZ4, legacy_frame),
+        (LZ4, ends_in_empty_block),
     ] {
         assert_eq!(plain_of(codec, &payload).as_deref(), Ok(plain));
         let refusal = code(9, with_payload(&batch, codec, &payload)).await;
