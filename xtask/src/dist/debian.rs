@@ -68,6 +68,8 @@ fn libraries(release: &Release, node: &Path) -> Result<String, Failure> {
     // dpkg-shlibdeps expects to run in a source package.
     files::write(&release.work.join("debian/control"), "")?;
     let mut find = Process::new("dpkg-shlibdeps");
+    // The loader may prefer the libraries of a newer GCC, which belong to no package.
+    find.arg(format!("-l/usr/lib/{}-linux-gnu", release.architecture()));
     let found = output(find.current_dir(&release.work).arg("-O").arg(node))?;
     let found = found.trim().strip_prefix("shlibs:Depends=");
     Ok(found.map(|list| format!(", {list}")).unwrap_or_default())
