@@ -174,7 +174,7 @@ impl Platform {
     fn check_libraries(&self, toolchain: &Path) -> Result<bool, Failure> {
         let mut check = self.cargo(toolchain, "check")?;
         // The build scripts of the C libraries get a compiler that does nothing.
-        check.envs([("TARGET_CC", "true"), ("TARGET_AR", "true")]);
+        check.envs(["TARGET_CC", "TARGET_CXX", "TARGET_AR"].map(|tool| (tool, "true")));
         if self.name == "windows" {
             let archiver = root()?.join("target/platforms/empty-archive.sh");
             files::write_script(&archiver, EMPTY_ARCHIVE)?;
