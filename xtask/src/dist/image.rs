@@ -128,11 +128,11 @@ fn fill(context: &Path, prefix: &Path) -> Result<(), Failure> {
     files::write(&root.join("etc/ssl/certs/ca-certificates.crt"), &bundle)?;
 
     let mut packages = BTreeSet::from(["ca-certificates".to_owned()]);
-    // `ldd` may fail for a static program, which needs no library.
     // The loader may prefer the libraries of a newer GCC, which belong to no package.
     let packaged = format!("/lib/{}-linux-gnu", std::env::consts::ARCH);
     let mut ldd = Process::new("ldd");
     ldd.env("LD_LIBRARY_PATH", packaged);
+    // `ldd` may fail for a static program, which needs no library.
     let (_, libraries) = run_captured(ldd.arg(prefix.join(NODE)))?;
     for library in libraries.split_whitespace() {
         if let Some(inside) = library.strip_prefix('/') {
