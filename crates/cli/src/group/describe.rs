@@ -129,7 +129,7 @@ impl Row for PartitionRow {
 struct Report {
     #[serde(flatten)]
     group: Described,
-    /// The total lag of the partitions whose lag is known. `None` if it is unknown for all.
+    /// The total lag of the partitions whose lag is known. `None` if there is no such partition.
     lag: Option<i64>,
     /// The number of partitions with unknown lag, because no offset is committed or the leader does
     /// not respond.
@@ -263,7 +263,7 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
     }
     let known: Vec<i64> = partitions.iter().filter_map(|p| p.lag).collect();
     Ok(Report {
-        lag: (partitions.is_empty() || !known.is_empty()).then(|| known.iter().sum()),
+        lag: (!known.is_empty()).then(|| known.iter().sum()),
         lag_unknown: partitions.len() - known.len(),
         activity: Activity::of(client, name)?,
         group,

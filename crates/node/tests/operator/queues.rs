@@ -98,6 +98,8 @@ async fn a_share_group_survives_a_crash_and_is_shown_reset_and_deleted() {
         "whole topics",
     );
     text("group delete-offsets workers --topic orders");
+    let without_offsets = text("group describe workers");
+    assert!(without_offsets.contains("lag -"), "{without_offsets}");
     text("group delete workers");
     let prepare = "group reset workers --topic orders --to-offset 3";
     assert!(text(prepare).contains("a queue needs --share"));
