@@ -1,6 +1,7 @@
 //! Remembers each part's result together with the code that it ran on.
 
 mod digest;
+mod readers;
 mod record;
 
 use std::path::{Path, PathBuf};
@@ -203,9 +204,8 @@ mod tests {
     }
 
     #[test]
-    fn the_lists_name_parts() {
-        let lists = [&digest::READ_DOCS[..], &digest::READ_COMPAT, &SHORTENED];
-        assert!(lists.concat().iter().all(|name| part(name).is_ok()));
+    fn the_list_names_parts() {
+        assert!(SHORTENED.iter().all(|name| part(name).is_ok()));
     }
 
     #[test]

@@ -4,21 +4,10 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::process::Command as Process;
 
+use super::readers::reads;
 use super::record;
 use crate::Failure;
 use crate::process::output;
-
-/// The parts that a change to the docs alone invalidates.
-pub(super) const READ_DOCS: [&str; 6] = [
-    "compat",
-    "consumers",
-    "dist",
-    "end-to-end",
-    "manual",
-    "properties",
-];
-/// The same for a change to the scripts and clients in `tests/compat`.
-pub(super) const READ_COMPAT: [&str; 4] = ["compat", "everything", "manual", "properties"];
 
 /// The files of a checkout at one moment, committed or not: each path, and git's hash of its contents.
 pub(super) struct Files(Vec<(String, String)>);
@@ -45,15 +34,5 @@ impl Files {
             file.hash(&mut hasher);
         }
         format!("{:016x}", hasher.finish())
-    }
-}
-
-fn reads(part: &str, path: &str) -> bool {
-    if path.starts_with("docs/") || Path::new(path).extension().is_some_and(|it| it == "md") {
-        READ_DOCS.contains(&part)
-    } else if path.starts_with("tests/compat/") {
-        READ_COMPAT.contains(&part)
-    } else {
-        true
     }
 }
