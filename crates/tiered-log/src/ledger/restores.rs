@@ -11,6 +11,9 @@ use crate::schedule::{BackupSchedule, Time};
 use crate::{ClusterId, Obstacle, Offset, PartitionId, TopicName};
 
 const MAX_LOSSES: usize = 200;
+/// Release 0.1.7 has kept no notes on its restores, so the losses of one could not be listed.
+const NO_LAST_RESTORE: &str = "no restore has begun since the last upgrade; if an earlier one is stuck, run \
+     `rivven-node backup cancel-restore`, and then repeat that restore with --accept-loss";
 
 /// A restore that has yet to store all but the records. Its partitions stay closed meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,7 +153,7 @@ impl Ledger {
     /// Lets the last restore skip what is damaged.
     pub(crate) fn accept_loss(&mut self) -> Result<(), Obstacle> {
         let last = self.added.last_restore.as_mut();
-        let last = last.ok_or_else(|| lasting("no restore has begun since the last upgrade"))?;
+        let last = last.ok_or_else(|| lasting(NO_LAST_RESTORE))?;
         last.accepts_loss = true;
         // The downloads of a topic that is partly open go on after a cancellation.
         if self.restore.is_none() {
