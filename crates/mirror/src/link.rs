@@ -79,6 +79,8 @@ pub struct Link {
     /// What the last round that has reached the source found, apart from the state of single partitions.
     last_findings: Vec<Notice>,
     renew_at: MonoTime,
+    /// Whether the last round has checked the cleanup policies of the copies.
+    has_watched_policies: bool,
 }
 
 impl Link {
@@ -96,6 +98,7 @@ impl Link {
             failing: BTreeSet::new(),
             last_findings: Vec::new(),
             renew_at: MonoTime::default(),
+            has_watched_policies: false,
         }
     }
 

@@ -45,6 +45,8 @@ impl Link {
     async fn promote_some(&mut self, patterns: Patterns<'_>) -> Result<Offsets, Refusal> {
         let began = self.ports.clock.now();
         self.ports.source.forget_configs();
+        // A promotion is final, so it does not rely on what happened to be seen in the rounds.
+        self.has_watched_policies = false;
         let round = self.round().await;
         if let Some(cut_over) = &self.report.cut_over {
             return Ok(cut_over.clone());

@@ -10,7 +10,7 @@ use super::deletions::Deletions;
 use super::rules::{self, Change, Names};
 use super::view::View;
 use super::watching::{left_behind, recall_defects};
-use super::{Link, group_configs, groups, topics};
+use super::{Link, group_configs, groups, thinning, topics};
 use crate::completeness::Completeness;
 use crate::notice::Notice;
 use crate::ports::cut::CutState;
@@ -163,6 +163,7 @@ impl Link {
     }
 
     async fn try_round(&mut self, round: &mut Round) -> Result<(), Notice> {
+        let has_watched = std::mem::take(&mut self.has_watched_policies);
         let mirrors = self.ports.sink.mirrors().await;
         let mut mirrors = mirrors.map_err(Notice::failed("list the mirror topics"))?;
         let is_unselected = |topic: &mut Topic| !self.config.selects(topic.name.as_str());
@@ -224,12 +225,13 @@ impl Link {
         }
         round.note(&Subject::Link, notices);
         round.note_for_topics(undescribed(&catalog));
-        let thinned =
-            super::thinning::check(&*self.ports.sink, &plan.copied, &mirrors.topics).await;
+        let sink = &*self.ports.sink;
+        let thinned = thinning::check(sink, &plan.copied, &mirrors.topics, has_watched).await;
         round.note(
             &Subject::Link,
             thinned.map_err(Notice::failed("note the compacted topics"))?,
         );
+        self.has_watched_policies = true;
         let mut waiting =
             super::resync::hold_configs(&self.ports, &mut plan.puts, &mirrors.topics).await;
 
