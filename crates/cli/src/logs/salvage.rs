@@ -9,7 +9,7 @@ use rivven_cluster::coordinator::segment_log::{Damage, Salvage};
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::raft::Identity;
 use rivven_cluster::types::{
-    Clock as _, FencedState, LogError, OsVfs, PartitionState, SystemClock, Vfs,
+    Clock as _, FencedState, LogError, OsVfs, PartitionId, PartitionState, SystemClock, Vfs,
 };
 use serde_json::{Value, json};
 
@@ -30,6 +30,9 @@ use crate::failure::Failure;
 /// the damage, and only then stop the other nodes. Move their `logs/<topic uuid>-<index>` elsewhere, and
 /// add --last-copy. If the partition then gets no leader, run `topic elect-unclean`.
 ///
+/// It also refuses a mirror topic, because the link would not copy the lost records again. Delete the topic
+/// here instead, and the link copies it whole. Add --last-copy only if the source has lost them too.
+///
 /// If it says that the journal may hold records of the log, start the node and stop it again. If it cannot
 /// read a file, copy the data directory to a working disk, with zeros for the unreadable sectors.
 ///
@@ -46,7 +49,7 @@ pub(crate) struct SalvageArgs {
     data_dir: PathBuf,
     /// The partition, such as orders-0, or the name of its directory in logs
     log: String,
-    /// Salvage a partition with other replicas, whose logs are lost or have been moved away
+    /// Salvage a partition whose other replicas, or whose mirror's source, no longer have its records
     #[arg(long)]
     last_copy: bool,
     /// Change the log; without it, only show what would be lost
@@ -93,15 +96,7 @@ pub(super) fn run(args: &SalvageArgs, console: Console) -> Result<(), Failure> {
         ))
     })?;
     let damage: Vec<Damage> = plan.damage().cloned().collect();
-    let objection = (!others.is_empty() && !args.last_copy).then(|| {
-        format!(
-            "{name} also has replicas on {}, which may hold these records and would differ from a \
-             salvaged log. Repair it from one of them. If none can help, move logs/{} away on \
-             those nodes while they are stopped, and add --last-copy",
-            others.join(", "),
-            partition.id
-        )
-    });
+    let objection = other_copies(&state, partition.id, name, &others).filter(|_| !args.last_copy);
     let mut kept = None;
     if args.yes && !damage.is_empty() {
         if let Some(objection) = objection {
@@ -131,6 +126,32 @@ pub(super) fn run(args: &SalvageArgs, console: Console) -> Result<(), Failure> {
     (args.yes || damage.is_empty())
         .then_some(())
         .ok_or(Failure::Status(2))
+}
+
+/// Says what to do instead of a salvage, unless this log is the last copy of its records.
+fn other_copies(
+    state: &ClusterState,
+    id: PartitionId,
+    name: &str,
+    replicas: &[&str],
+) -> Option<String> {
+    let of_source = state.mirrors().is_read_only(id.topic).then(|| {
+        format!(
+            "{name} is a mirror, and its link would not copy the lost records again. Start the \
+             node and delete the topic here, so that the link copies it whole. Only if the source \
+             has lost these records too, add --last-copy"
+        )
+    });
+    let of_replicas = (!replicas.is_empty()).then(|| {
+        format!(
+            "{name} also has replicas on {}, which may hold these records and would differ from a \
+             salvaged log. Repair it from one of them. If none can help, move logs/{id} away on \
+             those nodes while they are stopped, and add --last-copy",
+            replicas.join(", ")
+        )
+    });
+    let reasons = Vec::from_iter(of_source.into_iter().chain(of_replicas));
+    (!reasons.is_empty()).then(|| reasons.join(".\n"))
 }
 
 /// The partition `TOPIC-INDEX`, where the topic is a name or an id. It may end a path.
