@@ -73,8 +73,8 @@ fn lasting_gap(state: &ClusterState, id: PartitionId, shared: &Range<Offset>) ->
     let mut chains = state.bucket().partition(id)?.remote.chains.iter();
     let gap = chains.find(|it| it.is_hollow() && it.start < shared.end && shared.start < it.end)?;
     Some(format!(
-        "{} keeps the gap at offset {} that `bucket skip` has left here; if the source has those records, delete \
-         the topic here once the link has caught up, so that it is copied whole",
+        "{} keeps the gap at offset {} that `bucket skip` has left here; the link stalls because of it, and \
+         `mirror status` then says how to fill it",
         name_of(state, id),
         gap.start
     ))

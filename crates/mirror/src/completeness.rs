@@ -10,7 +10,7 @@ use crate::partition::checkpoint::{Checkpoint, Halt};
 use crate::ports::sink::LocalLog;
 use crate::ports::source::Bounds;
 
-/// How much of its source a link has: both ends of each log, the deletions, the offsets and the rules.
+/// How much of its source a link has: each log from end to end, the deletions, the offsets and the rules.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Completeness {
@@ -78,12 +78,19 @@ pub(crate) fn defect(
     partition: u32,
     checkpoint: &Checkpoint,
     halt: Option<Halt>,
+    gap: Option<Offset>,
 ) -> Option<Notice> {
     Some(match halt {
         Some(Halt::Diverged(_)) => Notice::Diverged { topic, partition },
         Some(Halt::Stale) => Notice::Stale { topic, partition },
         Some(Halt::Reversed(_) | Halt::Stray(_)) => Notice::Reversing { topic, partition },
         Some(Halt::LacksStart) => Notice::LacksStart { topic, partition },
+        // Its advice deletes the copy, so it waits until a halted copy has set its own records aside.
+        None if let Some(offset) = gap => Notice::Gap {
+            topic,
+            partition,
+            offset,
+        },
         None if checkpoint.is_resyncing => Notice::Resyncing { topic, partition },
         None if checkpoint.doubt.is_some() => Notice::Unchecked { topic, partition },
         None => Notice::Overtaken {

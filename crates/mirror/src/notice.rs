@@ -290,6 +290,15 @@ pub enum Notice {
         "the group {group} needs the source's offsets in {topic}, which the link does not select; select that topic, or exclude the group and reset its offsets yourself"
     )]
     InputNotSelected { group: String, topic: TopicName },
+    /// The sink has lost records in the middle of a copy. The link does not copy them again.
+    #[error(
+        "the copy of {topic}-{partition} has lost records here, from offset {offset} on; if they cannot be put back, delete the copy, so that it is copied again; if the source has lost other records of it, fail over instead"
+    )]
+    Gap {
+        topic: TopicName,
+        partition: u32,
+        offset: Offset,
+    },
 }
 
 impl Notice {
@@ -359,6 +368,7 @@ impl Notice {
             | Self::TopicBusy { topic }
             | Self::NoCopy { topic }
             | Self::Thinned { topic }
+            | Self::Gap { topic, .. }
             | Self::VendorTopic { topic }
             | Self::ShortTombstones { topic, .. } => Some(topic),
             _ => None,

@@ -36,6 +36,8 @@ mod explain;
 mod faults;
 #[path = "operator/mirror.rs"]
 mod mirror;
+#[path = "operator/mirror_gaps.rs"]
+mod mirror_gaps;
 #[path = "operator/page.rs"]
 mod page;
 #[path = "operator/queue_copies.rs"]

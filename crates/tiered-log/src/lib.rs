@@ -5,6 +5,7 @@ pub mod backup;
 mod checking;
 mod document;
 mod folder;
+mod gaps;
 mod layout;
 mod ledger;
 mod object;
@@ -25,6 +26,7 @@ mod tiering;
 mod writer;
 
 pub use document::{load, save};
+pub use gaps::Gaps;
 pub use layout::{Layout, StoredObject};
 pub use obstacle::Obstacle;
 pub use reader::retention::{Retained, Retention};

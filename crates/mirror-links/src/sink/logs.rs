@@ -10,6 +10,7 @@ use rivven_core_types::{
 use rivven_isr::{FetchPartition, ReadRequest, ReplicationManager};
 use rivven_metadata::{ClusterState, LinkAction, LinkCut};
 use rivven_mirror::{Answers, Append, Fetched, LocalLog, MirrorError};
+use rivven_tiered_log::Gaps;
 
 use super::{NodeSink, User};
 use crate::host::Node;
@@ -97,19 +98,22 @@ pub(super) async fn describe(sink: &NodeSink, partitions: Vec<PartitionId>) -> A
         User::Leader => of_leader(&sink.node, local).await,
         User::Coordinator(..) | User::Failover => of_cluster(&sink.node, local).await,
     };
+    let ledger = state.bucket().ledger().map(Bytes::as_ref);
+    let gaps = Gaps::of(ledger).map_err(MirrorError::new);
     let mut epochs = sink.epochs.lock().unpoisoned();
     let mut answer = |id| {
+        let local = sink.local_id(&state, id)?;
         let log = logs
-            .remove(&sink.local_id(&state, id)?)
+            .remove(&local)
             .ok_or_else(|| MirrorError::new("its leader has not described it"))?;
         let log = log.map_err(MirrorError::new)?;
         epochs.insert(id, log.leader_epoch);
-        Ok(LocalLog::new(
-            log.start,
-            log.stable,
-            log.end,
-            log.checkpoint,
-        ))
+        let mut described = LocalLog::new(log.start, log.stable, log.end, log.checkpoint);
+        if let Some(tiered) = state.bucket().partition(local) {
+            let gaps = gaps.as_ref().map_err(MirrorError::clone)?;
+            described.gap = gaps.first_in(&tiered.remote);
+        }
+        Ok(described)
     };
     partitions.into_iter().map(|id| (id, answer(id))).gather()
 }

@@ -100,6 +100,7 @@ impl View {
                     partition,
                     &standing.checkpoint,
                     standing.halt(),
+                    standing.log.gap,
                 )?,
                 Err(error) => Notice::failed(format!("compare {topic}-{partition}"))(error.clone()),
             };

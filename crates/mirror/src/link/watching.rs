@@ -33,10 +33,12 @@ pub(super) async fn recall_defects(ports: &Ports, topics: &[Topic]) -> Vec<Notic
                 {
                     stored.halt.get_or_insert(Halt::LacksStart);
                 }
-                Ok(stored)
+                Ok((stored, log.gap))
             });
             notices.extend(match stored {
-                Ok(stored) => defect(topic.name.clone(), partition, &stored, stored.halt),
+                Ok((stored, gap)) => {
+                    defect(topic.name.clone(), partition, &stored, stored.halt, gap)
+                }
                 Err(error) => Some(Notice::failed(format!("read {}-{partition}", topic.name))(
                     error,
                 )),

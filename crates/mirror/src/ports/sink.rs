@@ -231,16 +231,19 @@ pub struct LocalLog {
     pub end: Offset,
     /// The bytes that [`Sink::save`] has stored last.
     pub checkpoint: Bytes,
+    /// The first offset inside the log whose record the sink knows to have lost. It prevents a promotion.
+    pub gap: Option<Offset>,
 }
 
 impl LocalLog {
-    /// Creates the state.
+    /// Creates the state of a log without a gap.
     pub const fn new(start: Offset, stable: Offset, end: Offset, checkpoint: Bytes) -> Self {
         Self {
             start,
             stable,
             end,
             checkpoint,
+            gap: None,
         }
     }
 }

@@ -25,6 +25,7 @@ struct Partition {
     set_aside: Vec<RecordBatch>,
     /// The start that the last append has asked for. A cut may hold it back.
     wanted_start: Offset,
+    gap: Option<Offset>,
 }
 
 #[derive(Debug, Default)]
@@ -160,6 +161,11 @@ impl MemorySink {
     }
 
     #[cfg(test)]
+    pub(crate) fn note_gap(&self, id: PartitionId, offset: Offset) {
+        self.0.state().partition(id).unwrap().gap = Some(offset);
+    }
+
+    #[cfg(test)]
     pub(crate) fn refuse_group(&self, name: &str) {
         self.0.state().refused_groups.push(name.to_owned());
     }
@@ -228,14 +234,16 @@ impl Sink for MemorySink {
         let requests = partitions.into_iter().map(|id| (id, ()));
         self.0.each(requests, |state, id, ()| {
             let Partition {
-                log, checkpoint, ..
+                log,
+                checkpoint,
+                gap,
+                ..
             } = state.partition(id)?;
-            Ok(LocalLog::new(
-                log.start,
-                log.stable(),
-                log.end,
-                checkpoint.clone(),
-            ))
+            let described = LocalLog::new(log.start, log.stable(), log.end, checkpoint.clone());
+            Ok(LocalLog {
+                gap: *gap,
+                ..described
+            })
         })
     }
 

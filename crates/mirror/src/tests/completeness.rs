@@ -177,3 +177,50 @@ fn a_copy_that_was_compacted_after_its_source_stopped_that_is_never_complete() {
         );
     }
 }
+
+fn compact_the_copy_of_the_input(w: &World) -> [Notice; 1] {
+    w.sink.note_cleaning(INPUT.topic);
+    [Notice::Thinned {
+        topic: name("input"),
+    }]
+}
+
+#[test]
+fn a_copy_that_was_compacted_during_a_pause_is_reported() {
+    let w = World::new();
+    w.start().settle();
+    let expected = compact_the_copy_of_the_input(&w);
+    let mut link = w.start();
+    for _round in 0..2 {
+        let report = run(link.link.sync());
+        assert_eq!(report.notices, expected);
+        assert_eq!(report.completeness, Completeness::Incomplete);
+    }
+}
+
+#[test]
+fn a_copy_that_was_compacted_between_two_rounds_is_not_promoted() {
+    let w = World::new();
+    let mut link = w.start();
+    assert_eq!(link.settle(), []);
+    let expected = compact_the_copy_of_the_input(&w);
+    assert_eq!(run(link.link.promote()).unwrap_err().reasons, expected);
+}
+
+#[test]
+fn a_copy_with_a_gap_is_never_complete() {
+    let w = World::new();
+    w.write(INPUT, records(3, "copied"));
+    let mut link = w.start();
+    assert_eq!(link.settle(), []);
+    w.sink.note_gap(INPUT, at(1));
+    let expected = [Notice::Gap {
+        topic: name("input"),
+        partition: INPUT.index.get(),
+        offset: at(1),
+    }];
+    assert_eq!(run(link.link.promote()).unwrap_err().reasons, expected);
+    assert_eq!(link.link.report().completeness, Completeness::Incomplete);
+    // An operator who must decide on a failover learns of it without the source.
+    assert_eq!(run(link.link.recall()).notices, expected);
+}

@@ -171,7 +171,7 @@ pub(crate) fn files(bucket: &Path, pattern: &str) -> Vec<String> {
     names
 }
 
-async fn until_says(node: &mut ProcessCluster, line: &str, text: &str) {
+pub(crate) async fn until_says(node: &mut ProcessCluster, line: &str, text: &str) {
     let said = node.until(text, LIMIT, async |node| {
         let shown = String::from_utf8(on(node, line, "").stdout).unwrap();
         shown
