@@ -51,7 +51,7 @@ fn sparing(own: &Topic, source: &Topic) -> BTreeMap<String, String> {
 }
 
 /// Names a partition that may have records which its source lacks.
-async fn unsettled(ports: &Ports, topic: &Topic) -> Option<Notice> {
+pub(super) async fn unsettled(ports: &Ports, topic: &Topic) -> Option<Notice> {
     let mut logs = ports.sink.logs(topic.partition_ids().collect()).await;
     topic.partition_ids().find_map(|id| {
         let log = match answer(&mut logs, id) {

@@ -225,15 +225,12 @@ impl Link {
         }
         round.note(&Subject::Link, notices);
         round.note_for_topics(undescribed(&catalog));
-        let sink = &*self.ports.sink;
-        let thinned = thinning::check(sink, &plan.copied, &mirrors.topics, has_watched).await;
-        round.note(
-            &Subject::Link,
-            thinned.map_err(Notice::failed("note the compacted topics"))?,
-        );
+        let thinned =
+            thinning::check(&self.ports, &plan.copied, &mirrors.topics, has_watched).await;
+        let mut waiting = thinned.map_err(Notice::failed("note the compacted topics"))?;
         self.has_watched_policies = true;
-        let mut waiting =
-            super::resync::hold_configs(&self.ports, &mut plan.puts, &mirrors.topics).await;
+        let held = super::resync::hold_configs(&self.ports, &mut plan.puts, &mirrors.topics).await;
+        waiting.extend(held);
 
         if let (Ok(source), Ok(local)) = (&groups, &local) {
             let noted = self.expect_offsets(source, local, &plan.copied).await;
@@ -241,9 +238,12 @@ impl Link {
         }
         self.put_topics(&catalog.cluster_id, plan, round).await;
         self.survey_and_resync(round).await;
-        // A partition may have settled since, but a promotion must still wait for its configs.
-        waiting.retain(|(_, notice)| round.notices.iter().all(|(_, known)| known != notice));
-        round.note_for_topics(waiting);
+        // A partition may have settled since, but a promotion must still wait for its configs and its checks.
+        for (topic, notice) in waiting {
+            if round.notices.iter().all(|(_, known)| *known != notice) {
+                round.notices.push((Subject::Topic(topic), notice));
+            }
+        }
 
         let has_copy = |id: &_| {
             round.view.names.contains_key(id) || mirrors.promoted.iter().any(|it| it.id == *id)

@@ -13,7 +13,7 @@ pub enum Fact {
     /// An offset of a group that has moved. The value is the source's offset at that time.
     Offset(String, PartitionId),
 
-    /// A copy that was compacted when its source stopped that. The value is 0.
+    /// A copy that may have been compacted, although its source is not. The value is 0, and 1 once that is certain.
     WasCompacted(TopicId),
     /// A group, and the key of a config that it has from the source. The value is a digest of the config's value.
     GroupConfig(String, String),

@@ -39,6 +39,7 @@ struct State {
     cut: CutState,
     facts: BTreeMap<Fact, u64>,
     cleaned: Vec<TopicId>,
+    hides_cleanings: Option<TopicId>,
     refused_groups: Vec<String>,
 }
 
@@ -158,6 +159,25 @@ impl MemorySink {
     #[cfg(test)]
     pub(crate) fn note_cleaning(&self, topic: TopicId) {
         self.0.state().cleaned.push(topic);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn delete_copy(&self, topic: TopicId) {
+        let state = &mut *self.0.state();
+        state.mirrors.topics.retain(|copy| copy.id != topic);
+        state.partitions.retain(|id, _| id.topic != topic);
+    }
+
+    /// As a new replica does.
+    #[cfg(test)]
+    pub(crate) fn forget_cleanings(&self) {
+        self.0.state().cleaned.clear();
+    }
+
+    /// As if the topic had no leader.
+    #[cfg(test)]
+    pub(crate) fn hide_cleanings(&self, topic: TopicId) {
+        self.0.state().hides_cleanings = Some(topic);
     }
 
     #[cfg(test)]
@@ -393,7 +413,10 @@ impl Sink for MemorySink {
     }
 
     fn has_cleaned(&self, topic: TopicId) -> BoxFuture<'_, Result<bool, MirrorError>> {
-        self.0.call(move |state| Ok(state.cleaned.contains(&topic)))
+        self.0.call(move |state| {
+            require(state.hides_cleanings != Some(topic), "it has no leader")?;
+            Ok(state.cleaned.contains(&topic))
+        })
     }
 
     fn check_group(&self, group: &Group) -> Result<(), MirrorError> {

@@ -224,3 +224,31 @@ fn a_copy_with_a_gap_is_never_complete() {
     // An operator who must decide on a failover learns of it without the source.
     assert_eq!(run(link.link.recall()).notices, expected);
 }
+
+#[test]
+fn a_compacted_copy_stays_incomplete_on_a_new_replica_until_it_is_deleted() {
+    let w = World::new();
+    w.start().settle();
+    let expected = compact_the_copy_of_the_input(&w);
+    assert_eq!(run(w.start().link.sync()).notices, expected);
+    w.sink.forget_cleanings();
+    let mut link = w.start();
+    link.settle();
+    assert_eq!(run(link.link.promote()).unwrap_err().reasons, expected);
+    w.sink.delete_copy(INPUT.topic);
+    assert_eq!(w.start().settle(), []);
+}
+
+#[test]
+fn a_copy_that_cannot_be_checked_blocks_only_its_own_promotion() {
+    let w = World::new();
+    let mut link = w.start();
+    assert_eq!(link.settle(), []);
+    w.sink.hide_cleanings(INPUT.topic);
+    let refusal = run(link.link.promote_topics(&["input".to_owned()])).unwrap_err();
+    assert!(
+        refusal.to_string().contains("check the copy of input"),
+        "{refusal}"
+    );
+    run(link.link.promote_topics(&["table".to_owned()])).unwrap();
+}
