@@ -35,6 +35,8 @@ pub(crate) enum Request {
     Coordinator(CoordinatorRequest),
     /// This and the last four of [`CoordinatorRequest`] are sent from metadata level 15 on.
     Ends(Vec<(PartitionId, LeaderEpoch)>, Gives<Ends>),
+    /// From metadata level 15 on.
+    Gaps(Vec<PartitionId>, Gives<FirstGaps>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -77,6 +79,9 @@ pub(crate) struct Probed {
     pub(crate) source_cluster: String,
     pub(crate) free_bytes: Option<u64>,
 }
+
+/// The first offset that a tiered log cannot serve, for those that have one.
+pub(crate) type FirstGaps = BTreeMap<PartitionId, Offset>;
 
 pub(crate) type LedLogs = BTreeMap<PartitionId, Result<LedLog, String>>;
 

@@ -15,6 +15,7 @@ pub(crate) async fn serve(node: &Node, body: &[u8]) -> Result<Bytes, RpcError> {
             response(to, verifying::of_leader(node, link, run).await)
         }
         Request::Ends(ids, to) => response(to, Ok(cuts::ends_of_leader(node, ids).await)),
+        Request::Gaps(ids, to) => response(to, sink::gaps::of_node(node, &ids)),
         Request::Coordinator(_) if !node.is_group_coordinator() => {
             Err(RpcError::Refused("not the group coordinator".to_owned()))
         }

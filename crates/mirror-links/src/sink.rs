@@ -2,6 +2,7 @@
 
 mod cut;
 pub(crate) mod facts;
+pub(crate) mod gaps;
 mod group_configs;
 pub(crate) mod groups;
 pub(crate) mod logs;

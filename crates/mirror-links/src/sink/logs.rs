@@ -10,9 +10,8 @@ use rivven_core_types::{
 use rivven_isr::{FetchPartition, ReadRequest, ReplicationManager};
 use rivven_metadata::{ClusterState, LinkAction, LinkCut};
 use rivven_mirror::{Answers, Append, Fetched, LocalLog, MirrorError};
-use rivven_tiered_log::Gaps;
 
-use super::{NodeSink, User};
+use super::{NodeSink, User, gaps};
 use crate::host::Node;
 use crate::messages::{LedLog, LedLogs, Request};
 use crate::peers::ask_each;
@@ -23,7 +22,7 @@ use crate::shared::{DEADLINE, Result, act, leader, wait_for};
 const PARTITIONS_PER_CALL: usize = 10_000;
 /// The most calls to the replication manager that are in flight.
 pub(crate) const CONCURRENT_CALLS: usize = 32;
-const ASK_DEADLINE: Duration = Duration::from_secs(3);
+pub(super) const ASK_DEADLINE: Duration = Duration::from_secs(3);
 /// An append may have to wait until a silent follower has left the ISR.
 const APPEND_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -98,8 +97,12 @@ pub(super) async fn describe(sink: &NodeSink, partitions: Vec<PartitionId>) -> A
         User::Leader => of_leader(&sink.node, local).await,
         User::Coordinator(..) | User::Failover => of_cluster(&sink.node, local).await,
     };
-    let ledger = state.bucket().ledger().map(Bytes::as_ref);
-    let gaps = Gaps::of(ledger).map_err(MirrorError::new);
+    // A copier goes on in spite of a gap.
+    let mut gaps = Answers::new();
+    if !matches!(sink.user, User::Leader) {
+        let answered = logs.iter().filter(|(_, log)| log.is_ok());
+        gaps = gaps::of_cluster(&sink.node, answered.map(|(id, _)| *id).collect()).await;
+    }
     let mut epochs = sink.epochs.lock().unpoisoned();
     let mut answer = |id| {
         let local = sink.local_id(&state, id)?;
@@ -109,10 +112,7 @@ pub(super) async fn describe(sink: &NodeSink, partitions: Vec<PartitionId>) -> A
         let log = log.map_err(MirrorError::new)?;
         epochs.insert(id, log.leader_epoch);
         let mut described = LocalLog::new(log.start, log.stable, log.end, log.checkpoint);
-        if let Some(tiered) = state.bucket().partition(local) {
-            let gaps = gaps.as_ref().map_err(MirrorError::clone)?;
-            described.gap = gaps.first_in(&tiered.remote);
-        }
+        described.gap = gaps.remove(&local).transpose()?.flatten();
         Ok(described)
     };
     partitions.into_iter().map(|id| (id, answer(id))).gather()
