@@ -80,6 +80,19 @@ fn lasting_gap(state: &ClusterState, id: PartitionId, shared: &Range<Offset>) ->
     ))
 }
 
+/// A sentence on a log that may lack some of the `shared` offsets. A salvage ends in an unclean recovery, and
+/// leaves no other trace.
+fn possible_gap(state: &ClusterState, id: PartitionId, shared: &Range<Offset>) -> Option<String> {
+    state
+        .last_unclean_election(&id)
+        .filter(|_| !shared.is_empty())?;
+    Some(format!(
+        "{} was salvaged, truncated or elected uncleanly here, and the link does not compare the records that it \
+         keeps; run `mirror verify` before you promote it",
+        name_of(state, id)
+    ))
+}
+
 /// Finds the local topics that share their history with one of `topics`.
 pub(crate) async fn adoptions(
     node: &Node,
@@ -168,6 +181,7 @@ pub(crate) async fn adoptions(
                 before.start
             )));
             deletions.extend(lasting_gap(&state, id, &shared));
+            deletions.extend(possible_gap(&state, id, &shared));
             let first = if is_recopied {
                 recopied_checkpoint(cut_over, at)?
             } else {

@@ -7,6 +7,11 @@ use rivven_core_types::{Offset, TopicName};
 
 use crate::ports::MirrorError;
 
+/// The repair of a copy that the link cannot complete.
+const COPY_AGAIN: &str = "delete the copy, so that it is copied again, but only while the source is up and has all its \
+    records; that also deletes the topic's files in logs/truncated and the configs that you have set here, such as \
+    its tiering";
+
 /// Something that a link does not copy, or waits for. Its text is written for an operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -245,7 +250,7 @@ pub enum Notice {
     NoCopy { topic: TopicName },
     /// The sink has compacted a copy, and the source keeps all records.
     #[error(
-        "the copy of {topic} was compacted here, but the source no longer compacts it and may have more records; delete the copy, so that it is copied again"
+        "the copy of {topic} was compacted here, but the source does not compact it and may have more records; {COPY_AGAIN}"
     )]
     Thinned { topic: TopicName },
     /// The link does not change a group's config, because the group runs in the sink, or the config may be the sink's own.
@@ -292,7 +297,7 @@ pub enum Notice {
     InputNotSelected { group: String, topic: TopicName },
     /// The sink has lost records in the middle of a copy. The link does not copy them again.
     #[error(
-        "the copy of {topic}-{partition} has lost records here, from offset {offset} on; if they cannot be put back, delete the copy, so that it is copied again; if the source has lost other records of it, fail over instead"
+        "the copy of {topic}-{partition} has lost records here, from offset {offset} on; put them back if you can, or else {COPY_AGAIN}"
     )]
     Gap {
         topic: TopicName,

@@ -138,8 +138,9 @@ fn other_copies(
     let of_source = state.mirrors().is_read_only(id.topic).then(|| {
         format!(
             "{name} is a mirror, and its link would not copy the lost records again. Start the \
-             node and delete the topic here, so that the link copies it whole. Only if the source \
-             has lost these records too, add --last-copy"
+             node and delete the topic here, so that the link copies it whole; that also deletes \
+             its files in logs/truncated. If the source is gone or has lost these records too, \
+             add --last-copy instead"
         )
     });
     let of_replicas = (!replicas.is_empty()).then(|| {

@@ -454,7 +454,7 @@ causes! {
     /// A consumer that reaches it waits there. It is never served, and never skipped without your consent.
     BucketDamaged = "bucket_damaged", [
         "If the bucket keeps versions or has a replica, put the object back. The finding then ends by itself.",
-        "If the topic is a mirror and its source has the records, delete it here. Its link then copies it whole.",
+        "If the topic is a mirror, `rivven-node mirror status` says how to copy the records again.",
         "Otherwise give up its records with `rivven-node bucket skip TOPIC -p PARTITION --offset OFFSET`.",
         "If the finding names a backup, take a new one. The finding ends when the damaged one is pruned.",
     ], see "operate/bucket.md";

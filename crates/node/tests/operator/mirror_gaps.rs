@@ -23,6 +23,26 @@ fn add_link(old: &ProcessCluster, new: &ProcessCluster) {
     ok(new, "mirror status old --wait");
 }
 
+/// Returns the records. The second batch takes most of the segment.
+async fn write_three_batches(cluster: &ProcessCluster) -> String {
+    create_topic(cluster).await;
+    let lines = ["first\n", &("x".repeat(10_000) + "\n"), "third\n"];
+    for line in lines {
+        success(on(cluster, "topic produce orders", line));
+    }
+    lines.concat()
+}
+
+/// Damages that batch, and returns the command that salvages the log.
+async fn stop_and_corrupt(cluster: &mut ProcessCluster) -> String {
+    cluster.stop(0, LIMIT).await.unwrap();
+    let data = cluster.node(0).data_dir();
+    let segment = only_log(&data).join("00000000000000000000.log");
+    let segment = fs::File::options().write(true).open(segment).unwrap();
+    segment.write_all_at(b"rot", 5_000).unwrap();
+    format!("debug log salvage {} orders-0 --yes", data.display())
+}
+
 /// Follows the advice to delete the copy, and returns the records that a promotion then has.
 fn copy_again_and_promote(new: &ProcessCluster) -> String {
     ok(new, "topic delete orders --yes");
@@ -64,10 +84,11 @@ async fn a_copy_that_has_lost_an_object_is_not_promoted_until_it_is_copied_again
     let consume = "topic consume orders --from-beginning --count 2 --timeout 3s";
     assert_eq!(on(&new, consume, "").stdout, b"a\n");
 
-    let advice = "from offset 1 on; if they cannot be put back, delete the copy";
+    let advice = "from offset 1 on; put them back if you can, or else delete the copy";
     let promote = "mirror promote old --timeout 3s";
-    until_says(&mut new, "mirror status old", advice).await;
+    // The ledger gets the damage only some seconds after the reader has met it.
     assert_fails(&on(&new, promote, ""), 1, advice);
+    until_says(&mut new, "mirror status old", advice).await;
     ok(&new, "bucket skip orders -p 0 --offset 1 --yes");
     until_says(&mut new, "bucket status --json", r#""problems":[]"#).await;
     assert_fails(&on(&new, promote, ""), 1, advice);
@@ -78,22 +99,37 @@ async fn a_copy_that_has_lost_an_object_is_not_promoted_until_it_is_copied_again
 #[tokio::test]
 async fn a_corrupt_copy_is_copied_again_instead_of_salvaged() {
     let (old, mut new) = tokio::join!(standalone_with(""), standalone_with(""));
-    create_topic(&old).await;
-    let lines = ["first\n", &("x".repeat(10_000) + "\n"), "third\n"];
-    for line in lines {
-        success(on(&old, "topic produce orders", line));
-    }
+    let records = write_three_batches(&old).await;
     add_link(&old, &new);
-    new.stop(0, LIMIT).await.unwrap();
-    let data = new.node(0).data_dir();
-    let segment = only_log(&data).join("00000000000000000000.log");
-    let segment = fs::File::options().write(true).open(segment).unwrap();
-    segment.write_all_at(b"rot", 5_000).unwrap();
-
-    let salvage = format!("debug log salvage {} orders-0 --yes", data.display());
+    let salvage = stop_and_corrupt(&mut new).await;
     assert_fails(&on(&new, &salvage, ""), 2, "delete the topic here");
     new.spawn(0).unwrap();
     let admin = new.node(0).ports.admin;
     served(admin, "/api/overview", "an unclean election cannot").await;
-    assert_eq!(copy_again_and_promote(&new), lines.concat());
+    assert_eq!(copy_again_and_promote(&new), records);
+}
+
+#[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
+async fn a_salvaged_primary_is_verified_and_copied_again_before_it_takes_over() {
+    let (mut old, new) = tokio::join!(standalone_with(""), standalone_with(""));
+    let records = write_three_batches(&old).await;
+    add_link(&old, &new);
+    let salvage = stop_and_corrupt(&mut old).await;
+    ok(&new, "mirror failover old --yes");
+    ok(&old, &salvage);
+    old.spawn(0).unwrap();
+    old.wait_in_sync(LIMIT).await.unwrap();
+
+    let source = &new.bootstrap()[0];
+    let reversed = on(
+        &old,
+        &format!("mirror reverse old --from {source} --yes"),
+        "",
+    );
+    let said = format!("{reversed:?}");
+    assert!(said.contains("run `mirror verify` before"), "{said}");
+    ok(&old, "mirror status old --wait");
+    assert_fails(&on(&old, "mirror verify old", ""), 1, "differs at offset 1");
+    assert_eq!(copy_again_and_promote(&old), records);
 }
