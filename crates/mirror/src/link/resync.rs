@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rivven_core_types::{Offset, PartitionId, TopicName};
 
-use super::kept_offsets;
+use super::{kept_offsets, thinning};
 use crate::notice::Notice;
 use crate::partition::checkpoint::{Checkpoint, Halt};
 use crate::ports::values::{Group, GroupKind, Topic};
@@ -147,6 +147,9 @@ pub(super) async fn resync(
     }
     if !rewound.is_empty() {
         sink.commit(rewound).await?;
+    }
+    if end == Offset::ZERO {
+        thinning::check_again(ports, id.topic).await?;
     }
     sink.truncate(id, end).await?;
     // A share group notices that its records were removed, and would go back to the new end.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rivven_core_types::{Gather as _, TopicName};
+use rivven_core_types::{Gather as _, TopicId, TopicName};
 
 use super::resync::unsettled;
 use crate::notice::Notice;
@@ -50,10 +50,19 @@ pub(super) async fn check(
     Ok(notices)
 }
 
+/// Makes the next round ask about a thinned copy again. Call it before one of its logs is emptied.
+pub(super) async fn check_again(ports: &Ports, topic: TopicId) -> Result<(), MirrorError> {
+    let fact = Fact::WasCompacted(topic);
+    if ports.sink.recall(&fact) == Some(THINNED) {
+        ports.sink.remember(vec![(fact, Some(SUSPECT))]).await?;
+    }
+    Ok(())
+}
+
 /// Says that the copy is thinned, or why that is not known yet.
 async fn find(ports: &Ports, copy: &Topic, known: Option<u64>) -> Option<Notice> {
     let topic = copy.name.clone();
-    // A new replica has the thinned log, but no note of the cleaning. So only a new copy ends this.
+    // A new replica has the thinned log, but no note of the cleaning. So only copying it anew ends this.
     if known != Some(THINNED) {
         match ports.sink.has_cleaned(copy.id).await {
             Ok(true) => {}

@@ -252,3 +252,21 @@ fn a_copy_that_cannot_be_checked_blocks_only_its_own_promotion() {
     );
     run(link.link.promote_topics(&["table".to_owned()])).unwrap();
 }
+
+#[test]
+fn a_compacted_copy_is_complete_once_a_resync_has_copied_it_anew() {
+    let w = World::new();
+    w.write(INPUT, records(3, "thinned"));
+    w.start().settle();
+    let expected = compact_the_copy_of_the_input(&w);
+    assert_eq!(run(w.start().link.sync()).notices, expected);
+
+    // A log whose checkpoint is unreadable is emptied.
+    let saved = run(w.ports().sink.save([(INPUT, vec![0xff].into())].into()));
+    assert_eq!(saved[&INPUT], Ok(()));
+    let mut link = w.start();
+    assert_eq!(run(link.link.resync("input", 0)), Ok(Some(at(0))));
+    w.sink.forget_cleanings();
+    assert_eq!(link.settle(), []);
+    w.assert_equal(INPUT);
+}
