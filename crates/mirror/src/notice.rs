@@ -9,8 +9,8 @@ use crate::ports::MirrorError;
 
 /// The repair of a copy that the link cannot complete.
 const COPY_AGAIN: &str = "delete the copy, so that it is copied again, but only while the source is up and has all its \
-    records; that also deletes the topic's files in logs/truncated and the configs that you have set here, such as \
-    its tiering";
+    records; that also deletes the topic's files in logs/truncated, the offsets that groups have committed in it here, \
+    and the configs that you have set here, such as its tiering";
 
 /// Something that a link does not copy, or waits for. Its text is written for an operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

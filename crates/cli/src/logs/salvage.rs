@@ -139,8 +139,8 @@ fn other_copies(
         format!(
             "{name} is a mirror, and its link would not copy the lost records again. Start the \
              node and delete the topic here, so that the link copies it whole; that also deletes \
-             its files in logs/truncated. If the source is gone or has lost these records too, \
-             add --last-copy instead"
+             its files in logs/truncated, and its own offsets and configs. If the source is gone or \
+             has lost these records too, add --last-copy instead"
         )
     });
     let of_replicas = (!replicas.is_empty()).then(|| {
