@@ -176,8 +176,8 @@ def skipped_history(stage: Stage) -> None:
 
     reverse = Link(TOPIC, target.ours, source.ours)
     options = ("--from", target.ours.bootstrap, "--yes")
-    reverse.run("reverse", *options, says="delete the topic here once the link has caught up")
-    reverse.catch_up()
+    reverse.run("reverse", *options, says="`mirror status` then says how to fill it")
+    reverse.reports("delete the copy, so that it is copied again")
     source.run(f"topic delete {TOPIC} --yes")
     source.until("the topic is back", lambda: source.leader(TOPIC))
     reverse.catch_up()

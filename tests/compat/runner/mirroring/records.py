@@ -10,6 +10,7 @@ from ..frameworks.client import REQUEST_SECONDS, Record, expect_equal, latest
 from ..processes import Failure
 from . import wire
 from .link import Link, Side, expect, numbered
+from .oldest import OldestKafka
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 YEAR_2001_MS = 1_000_000_000_000
@@ -55,7 +56,9 @@ def high(link: Link) -> None:
     source.create_on(topic, [3])
     folder = source.cluster.folder / f"data-3/{topic}-0"
     # Kafka writes the topic's id later than the log, and discards a log without it when it starts.
-    source.until("the log has its topic's id", (folder / "partition.metadata").exists)
+    # The oldest Kafka does not write that file for a new log.
+    last_file = "0*.log" if isinstance(source.cluster, OldestKafka) else "partition.metadata"
+    source.until(f"the log has {last_file}", lambda: any(folder.glob(last_file)))
     source.kill(3)
     for file in folder.glob("0*"):
         file.unlink()
