@@ -21,7 +21,7 @@ const fn wording(kind: ProblemKind) -> (Cause, &'static str, &'static str) {
         ProblemKind::Damage => (
             Cause::BucketDamaged,
             "Records cannot be read from the bucket",
-            "Put the object back, or give up its records with `rivven-node bucket skip TOPIC -p PARTITION --offset OFFSET`.",
+            "Put the object back, or give up its records with `rivven-node bucket skip TOPIC -p PARTITION --offset OFFSET`. If the topic is a mirror, copy the records again instead, as the status of its link says.",
         ),
         ProblemKind::BackupDamaged => (
             Cause::BucketDamaged,
