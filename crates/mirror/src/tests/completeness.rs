@@ -270,3 +270,18 @@ fn a_compacted_copy_is_complete_once_a_resync_has_copied_it_anew() {
     assert_eq!(link.settle(), []);
     w.assert_equal(INPUT);
 }
+
+#[test]
+fn no_advice_deletes_a_compacted_copy_while_it_has_records_that_its_source_has_lost() {
+    let w = World::new();
+    w.write(INPUT, records(5, "only here"));
+    w.start().settle();
+    w.source.elect(INPUT, at(0)).unwrap();
+    w.write(INPUT, records(5, "new"));
+    let diverged = w.start().settle();
+    assert!(matches!(diverged[..], [Notice::Diverged { .. }]));
+    let [thinned] = compact_the_copy_of_the_input(&w);
+    let notices = w.start().settle();
+    assert!(notices.contains(&diverged[0]), "{notices:?}");
+    assert!(!notices.contains(&thinned), "{notices:?}");
+}
