@@ -5,6 +5,7 @@ pub(crate) mod conflict;
 mod consumer;
 pub(crate) mod deletion;
 mod follower;
+mod history;
 mod isr;
 mod leader;
 pub(crate) mod mirror;
@@ -26,6 +27,7 @@ mod types;
 
 pub use conflict::{LogConflict, UncleanElections};
 pub use deletion::DeleteIn;
+pub use history::LogHistory;
 pub use isr::AlterResult;
 pub use mirror::{MirrorLog, MirrorRole};
 pub use partition::PartitionReplica;

@@ -30,10 +30,10 @@ pub use config::ReplicationConfig;
 pub use core::CompactStatus;
 pub use core::{
     AckId, Acked, Acks, ActiveProducer, AlterResult, ClusterView, DeleteIn, ExportRequest,
-    Exported, FetchPartition, FetchPosition, FetchReply, Flushed, LogConflict, MirrorLog,
-    MirrorRole, OffsetRequest, OffsetTarget, Output, PartitionReplica, PartitionStatus, ProduceIn,
-    ReadOptions, ReadRequest, ReadResult, ReplicaFetch, ReplicaFetched, ReplicaRole, ReplicaStatus,
-    Settings, UncleanElections,
+    Exported, FetchPartition, FetchPosition, FetchReply, Flushed, LogConflict, LogHistory,
+    MirrorLog, MirrorRole, OffsetRequest, OffsetTarget, Output, PartitionReplica, PartitionStatus,
+    ProduceIn, ReadOptions, ReadRequest, ReadResult, ReplicaFetch, ReplicaFetched, ReplicaRole,
+    ReplicaStatus, Settings, UncleanElections,
 };
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]

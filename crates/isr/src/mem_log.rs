@@ -26,6 +26,7 @@ struct Data {
     batches: BTreeMap<Offset, RecordBatch>,
     /// Each epoch with its start offset, strictly increasing in both.
     epochs: Vec<(LeaderEpoch, Offset)>,
+    matched_epoch: Option<LeaderEpoch>,
     /// Set by [`ReplicaLog::reset_to`], after which the first batch may start below the log start.
     after_reset: bool,
     poisoned: Option<String>,
@@ -279,6 +280,15 @@ impl ReplicaLog for MemLog {
         data.check()?;
         data.assign(epoch, start);
         Ok(())
+    }
+
+    fn save_matched_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), LogError> {
+        self.lock().matched_epoch = Some(epoch);
+        Ok(())
+    }
+
+    fn matched_epoch(&self) -> Result<Option<LeaderEpoch>, LogError> {
+        Ok(self.lock().matched_epoch)
     }
 
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {

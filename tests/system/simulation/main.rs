@@ -7,6 +7,7 @@ mod addresses;
 mod backups;
 mod changed_voters;
 mod clones;
+mod deposed_leaders;
 mod disks;
 mod failed_syncs;
 mod isolation;

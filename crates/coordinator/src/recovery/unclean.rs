@@ -15,8 +15,10 @@
 //!
 //! A member that was restored from a backup may lack any number of committed records and whole
 //! epochs. In that case the controller waits for every replica and elects the longest log of all.
+//! No election takes a log that another replica shows to be [`deposed`].
 
 mod automatic;
+mod deposed;
 mod former;
 mod logging;
 
@@ -67,6 +69,9 @@ const MAX_PROPOSALS: usize = 500;
 
 /// The brokers' reports on their logs; `None` for an offline log.
 type Claims = BTreeMap<(PartitionId, BrokerId), Option<ReplicaClaim>>;
+
+/// A partition whose replicas have reported their logs, and the claims to elect from.
+type Due = (PartitionState, Vec<ReplicaClaim>);
 
 /// One broker's response.
 #[derive(Default)]
@@ -166,9 +171,8 @@ impl UncleanRecovery {
                     };
                     Some((p, claims))
                 });
-                let (due, waiting) = self
-                    .readmit_former_replicas(due.collect(), &marked, &state)
-                    .await;
+                let due = self.discount_deposed(due.collect(), &state).await;
+                let (due, waiting) = self.readmit_former_replicas(due, &marked, &state).await;
                 stream::iter(due)
                     .take_while(|_| future::ready(is_controller()))
                     .for_each_concurrent(MAX_PROPOSALS, |(p, claims)| {
@@ -236,11 +240,10 @@ impl UncleanRecovery {
                 .all(|broker_reply| !broker_reply.claims.is_empty())
             {
                 let claims = responses.into_iter().flat_map(|a| a.claims.into_values());
-                return Ok(Command::ElectLongest {
-                    partition,
-                    partition_epoch: record.partition_epoch,
-                    claims: claims.flatten().collect(),
-                });
+                let due = vec![(record.clone(), claims.flatten().collect())];
+                if let Some(due) = self.discount_deposed(due, &state).await.pop() {
+                    return Ok(elect_longest(due));
+                }
             }
             tokio::time::sleep(INTERVAL).await;
         }
@@ -357,6 +360,14 @@ impl UncleanRecovery {
     pub(crate) fn handle_claims(&self, request: &RpcRequest) -> Result<Reply, RpcError> {
         let (asked, _) = LOG_CLAIMS.read(request)?;
         Ok(Reply::Now(self.claims(&asked)?.to_response(request)))
+    }
+}
+
+fn elect_longest((partition, claims): Due) -> Command {
+    Command::ElectLongest {
+        partition: partition.id,
+        partition_epoch: partition.partition_epoch,
+        claims,
     }
 }
 

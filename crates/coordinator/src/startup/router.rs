@@ -99,6 +99,7 @@ impl Router {
             RpcKind::GENERATION => self.generations.handle_announcement(peer, &request),
             RpcKind::RESTORE => self.generations.handle_restore(peer, &request),
             RpcKind::LOG_CLAIMS => self.recovery.handle_claims(&request),
+            RpcKind::LOG_HISTORIES => self.recovery.handle_histories(&request),
             RpcKind::FORMER_LOGS => self.recovery.handle_former_logs(&request),
             RpcKind::RAFT_APPEND
             | RpcKind::RAFT_VOTE

@@ -112,6 +112,8 @@ rpc_kinds! {
     BUCKET = 0x0312, "bucket";
     /// After a restore, the controller asks a former replica for the ends of the logs that it still has.
     FORMER_LOGS = 0x0313, "former_logs";
+    /// Before it elects the longest log, the controller asks for the epochs and high watermarks of logs.
+    LOG_HISTORIES = 0x0314, "log_histories";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";

@@ -290,6 +290,19 @@ pub trait ReplicaLog: Debug + Send {
         self.assign_epoch(epoch, start)
     }
 
+    /// Durably notes that this log is a prefix of the log of the leader of `epoch`, although it has
+    /// no record of that epoch. Truncations keep the note.
+    ///
+    /// It matters only when no replica is known to be complete, as after a restore. Without it, a
+    /// deposed leader's log may then be elected over one that has more committed records.
+    fn save_matched_epoch(&mut self, _epoch: LeaderEpoch) -> Result<(), LogError> {
+        Ok(())
+    }
+    /// The epoch of the last [`ReplicaLog::save_matched_epoch`]. It is read rarely, so it may wait
+    /// for the disk.
+    fn matched_epoch(&self) -> Result<Option<LeaderEpoch>, LogError> {
+        Ok(None)
+    }
     /// Finds the greatest epoch that is not above `epoch`, and its end: the next epoch's start, or
     /// the log end for the last epoch. Returns `None` if there is no such epoch, or if `epoch` is
     /// above the last one (KIP-279).

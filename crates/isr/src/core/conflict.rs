@@ -110,7 +110,7 @@ impl PartitionReplica {
 
     /// The end of the records in this log that are known to be committed. Unlike the high
     /// watermark, it does not fall to that of a new leader.
-    fn committed_end(&self, log: &dyn ReplicaLog) -> Offset {
+    pub(super) fn committed_end(&self, log: &dyn ReplicaLog) -> Offset {
         self.committed.max(log.cleaned_to()).min(log.log_end())
     }
 

@@ -64,10 +64,15 @@ impl PartitionReplica {
 
     /// The position to send in the next fetch.
     pub fn fetch_position(&self, log: &dyn ReplicaLog) -> FetchPosition {
+        let durable_end = if self.is_probing(log) {
+            Offset::ZERO
+        } else {
+            log.durable_end()
+        };
         self.with_claim(FetchPosition {
             leader_epoch: self.state.leader_epoch,
             fetch_offset: log.log_end(),
-            durable_end: log.durable_end(),
+            durable_end,
             last_fetched_epoch: log.last_epoch(),
             log_start: log.log_start(),
         })
@@ -197,6 +202,7 @@ impl PartitionReplica {
             out.push(self.flush_request(log));
         }
         appended?;
+        self.end_probing(log, out)?;
         if !unknown.is_empty() {
             self.back_off(now);
             return Ok(());

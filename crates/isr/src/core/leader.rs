@@ -150,7 +150,9 @@ impl PartitionReplica {
                 .map_err(|error| self.on_log_error(&error, out))?
                 .bytes
         };
-        self.take_progress(now, fetch, leader_end, view, log, out);
+        if !position.is_probe() {
+            self.take_progress(now, fetch, leader_end, view, log, out);
+        }
         Ok(ReplicaFetched::Data {
             high_watermark: self.high_watermark,
             log_start: log.log_start(),

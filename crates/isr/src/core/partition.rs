@@ -80,6 +80,8 @@ pub(crate) struct Follower {
     pub(crate) refusals: u8,
     /// While the offer is pending, the offset up to which the logs match.
     pub(crate) offered_at: Offset,
+    /// Whether the log has this epoch as its matched epoch.
+    pub(crate) has_saved_match: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -316,6 +318,7 @@ impl PartitionReplica {
                     offer: Offer::NotMade,
                     refusals: 0,
                     offered_at: Offset::ZERO,
+                    has_saved_match: false,
                 });
                 if self.needs_sync(log) && log.durable_end() < log.log_end() {
                     out.push(Output::Flush);
@@ -368,7 +371,7 @@ impl PartitionReplica {
             return;
         }
         // KAFKA-7415: assign the epoch even if no record follows.
-        if !again && let Err(error) = log.assign_epoch_lazily(epoch, epoch_start) {
+        if !again && let Err(error) = self.begin_epoch(log) {
             let error = self.delay_or_fail(&error, Delay::Log, log, out);
             waiting.fail(&error, out);
             return;

@@ -21,7 +21,7 @@ use super::fetch::session::{ReportedPosition, Session};
 use crate::core::transactions::{OpenTransaction, WriteKind};
 use crate::core::{
     Acks, ActiveProducer, AlterResult, ClusterView, FetchPartition, FetchPosition, FetchReply,
-    MirrorLog, OffsetRequest, ReadOptions, ReadResult, ReplicaFetched,
+    LogHistory, MirrorLog, OffsetRequest, ReadOptions, ReadResult, ReplicaFetched,
 };
 use crate::error::ReplicationError;
 
@@ -411,6 +411,11 @@ pub(super) enum Command {
     HighestProducer {
         below: ProducerId,
         reply: oneshot::Sender<Option<ProducerId>>,
+    },
+    /// The histories of these partitions' logs, except those that are offline.
+    Histories {
+        partitions: Vec<PartitionId>,
+        reply: oneshot::Sender<Vec<(PartitionId, LogHistory)>>,
     },
     OpenLogs {
         reply: Responder<Vec<LocalLog>>,

@@ -20,7 +20,9 @@ use super::api::{LocalLog, MetadataUpdate, Produce, ProduceOptions, Produced, Re
 use super::command::{Command, ShardUpdate, WriteOptions, shard_of};
 use super::fetcher::{BrokerTable, signal};
 use crate::config::ReplicationConfig;
-use crate::core::{ActiveProducer, ClusterView, CompactStatus, OffsetRequest, PartitionStatus};
+use crate::core::{
+    ActiveProducer, ClusterView, CompactStatus, LogHistory, OffsetRequest, PartitionStatus,
+};
 use crate::error::ReplicationError;
 use crate::mem_log::MemLogStore;
 use inner::Inner;
@@ -161,6 +163,25 @@ impl ReplicationManager {
             highest = highest.max(response.await.map_err(|_| ReplicationError::Shutdown)?);
         }
         Ok(highest)
+    }
+
+    /// Summarizes the logs of these partitions, so that a controller can compare them before an
+    /// unclean election. It leaves out the logs that are not open, are offline, or cannot be read now.
+    ///
+    /// # Errors
+    /// Only [`ReplicationError::Shutdown`].
+    pub async fn log_histories(
+        &self,
+        partitions: &[PartitionId],
+    ) -> Result<Vec<(PartitionId, LogHistory)>, ReplicationError> {
+        let mut histories = Vec::new();
+        for shard in &self.inner.shards {
+            let (reply, response) = oneshot::channel();
+            let partitions = partitions.to_vec();
+            send(shard, Command::Histories { partitions, reply }).await?;
+            histories.extend(response.await.map_err(|_| ReplicationError::Shutdown)?);
+        }
+        Ok(histories)
     }
 
     /// Applies committed metadata. It is idempotent, and ignores a partition state older than the

@@ -212,6 +212,9 @@ impl Shard {
             Command::HighestProducer { below, reply } => {
                 let _gone = reply.send(replicas.logs().highest_producer_id(below));
             }
+            Command::Histories { partitions, reply } => {
+                let _gone = reply.send(replicas.logs().histories(&partitions));
+            }
             Command::OpenLogs { reply } => {
                 let _gone = reply.send(replicas.open_stored());
             }
@@ -294,6 +297,7 @@ impl Shard {
             | Command::Export(_)
             | Command::CheckRetention(_)
             | Command::HighestProducer { .. }
+            | Command::Histories { .. }
             | Command::ListOffset { .. }
             | Command::EpochEnd { .. }
             | Command::Scrubbed(_)

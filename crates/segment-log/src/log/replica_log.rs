@@ -8,7 +8,7 @@ use rivven_core_types::{
     AbortedIndex, Appended, BackgroundTrim, BatchHeader, CleaningJob, CleaningProgress,
     CleaningRequest, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError,
     LogRegion, LogSlice, Offset, ReadAheadJob, RecordBatch, RegionReader, ReplicaLog, ScrubOutcome,
-    ScrubTicket, TimestampedOffset, UnixMillis,
+    ScrubTicket, TimestampedOffset, UnixMillis, Vfs,
 };
 
 use super::SegmentLog;
@@ -19,7 +19,7 @@ use super::unfinished::Steps;
 use super::write::append;
 use crate::disk::errors::{irreversible, is_out_of_descriptors, read_error};
 use crate::disk::tail::Unwritten;
-use crate::state_files::loss_record;
+use crate::state_files::{loss_record, matched_epoch};
 
 impl RegionReader for SegmentLog {
     fn region(&self, from: Offset, limit: Offset, max_bytes: usize) -> Option<LogRegion> {
@@ -145,6 +145,19 @@ impl ReplicaLog for SegmentLog {
         let epochs = self.epochs_with(epoch, start)?;
         let epochs = epochs.or_else(|| self.has_unsaved_epoch().then(|| self.epochs().clone()));
         epochs.map_or(Ok(()), |epochs| self.replace_epochs(epochs))
+    }
+
+    fn save_matched_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), LogError> {
+        self.begin_change()?;
+        let save = |vfs: &dyn Vfs| matched_epoch::save(vfs, self.dir.path(), epoch);
+        let saved = self.dir.files().with_descriptors(save);
+        self.poison_on_error(saved, self.log_end())
+    }
+
+    fn matched_epoch(&self) -> Result<Option<LeaderEpoch>, LogError> {
+        let load = |vfs: &dyn Vfs| matched_epoch::load(vfs, self.dir.path());
+        let loaded = self.dir.files().with_descriptors(load);
+        loaded.map_err(|error| read_error(error.into(), self.log_end()))
     }
 
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {

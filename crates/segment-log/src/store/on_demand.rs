@@ -416,6 +416,17 @@ impl ReplicaLog for LogOnDemand {
         self.change(|log| log.assign_epoch_in_memory(epoch, start))
     }
 
+    fn save_matched_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), LogError> {
+        self.change(|log| log.save_matched_epoch(epoch))
+    }
+
+    fn matched_epoch(&self) -> Result<Option<LeaderEpoch>, LogError> {
+        if self.is_unwritten() {
+            return Ok(None);
+        }
+        self.query(ReplicaLog::matched_epoch)
+    }
+
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
         self.epochs().end_of(epoch, self.log_end())
     }

@@ -15,7 +15,8 @@ use rivven_metadata::{ClusterState, Command};
 use tokio::time::Instant;
 
 use super::{
-    Claims, MAX_PROPOSALS, PROPOSE_DEADLINE, RECOVERY_DEADLINE, UncleanRecovery, is_ready, replicas,
+    Claims, Due, MAX_PROPOSALS, PROPOSE_DEADLINE, RECOVERY_DEADLINE, UncleanRecovery,
+    elect_longest, is_ready, replicas,
 };
 use crate::messages::ClaimsRequest;
 
@@ -58,12 +59,9 @@ impl UncleanRecovery {
             .into_iter()
             .flat_map(|a| a.claims)
             .gather();
-        let commands: Vec<Command> = due
-            .iter()
-            .filter_map(|p| election(p, &claims, &state))
-            .collect();
-        stream::iter(commands)
-            .for_each_concurrent(MAX_PROPOSALS, |command| self.elect(command))
+        let due = due.into_iter().filter_map(|p| reported(p, &claims, &state));
+        stream::iter(self.discount_deposed(due.collect(), &state).await)
+            .for_each_concurrent(MAX_PROPOSALS, |due| self.elect(elect_longest(due)))
             .await;
     }
 
@@ -101,18 +99,14 @@ fn holders(partition: &PartitionState) -> impl Iterator<Item = BrokerId> {
     eligible.chain(&partition.last_known_isr).copied()
 }
 
-/// The command that elects the longest intact log, once every active replica has reported. Turning
-/// the config off changes the partition epoch, so a late command is rejected.
-fn election(partition: &PartitionState, claims: &Claims, state: &ClusterState) -> Option<Command> {
+/// The partition with the claims of its intact logs, once every active replica has reported. Turning
+/// the config off changes the partition epoch, so a late election is rejected.
+fn reported(partition: PartitionState, claims: &Claims, state: &ClusterState) -> Option<Due> {
     let active = partition.replicas.iter().filter(|b| state.is_active(**b));
     let reported = active.map(|broker| claims.get(&(partition.id, *broker)).copied());
     let reported: Vec<_> = reported.collect::<Option<_>>()?;
     let claims: Vec<_> = reported.into_iter().flatten().collect();
-    (!claims.is_empty()).then_some(Command::ElectLongest {
-        partition: partition.id,
-        partition_epoch: partition.partition_epoch,
-        claims,
-    })
+    (!claims.is_empty()).then_some((partition, claims))
 }
 
 #[cfg(test)]

@@ -10,11 +10,9 @@ use rivven_core_types::{
     BrokerId, FencedState, Offset, PartitionId, PartitionState, Reply, RpcError, RpcKind,
     RpcRequest,
 };
-use rivven_metadata::{
-    BrokerRecord, ClusterState, Command, PlacementCommand, ReplicaClaim, ReplicaTarget,
-};
+use rivven_metadata::{BrokerRecord, ClusterState, Command, PlacementCommand, ReplicaTarget};
 
-use super::{CALL_DEADLINE, MAX_PARTITIONS_PER_CALL, PROPOSE_DEADLINE, UncleanRecovery};
+use super::{CALL_DEADLINE, Due, MAX_PARTITIONS_PER_CALL, PROPOSE_DEADLINE, UncleanRecovery};
 use crate::broker::partition_events::Topic;
 use crate::peers::{Codec, Method};
 
@@ -22,8 +20,6 @@ use crate::peers::{Codec, Method};
 const FORMER_LOGS: Method<Vec<PartitionId>, Vec<Offset>> =
     Method::new(RpcKind::FORMER_LOGS, Codec::META, Codec::META);
 
-/// A partition whose replicas have all reported their logs.
-type Due = (PartitionState, Vec<ReplicaClaim>);
 type Ends = BTreeMap<(PartitionId, BrokerId), Offset>;
 
 /// The former replicas that may have more than the present ones. A log that was written after a move has all records

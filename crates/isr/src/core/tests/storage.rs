@@ -1,7 +1,7 @@
 //! What a replica requires of its log, and how it handles the log's failures.
 
 use rivven_core_types::Durability::{Fsync, Replicated};
-use rivven_core_types::{LeaderEpoch, LogError, ReplicaLog};
+use rivven_core_types::{LeaderEpoch, LogError, RecoveryState, ReplicaLog};
 
 use super::support::*;
 use crate::core::{Acks, Output, ReplicaRole};
@@ -117,5 +117,46 @@ fn a_log_that_refuses_without_effect_is_not_called_unavailable() {
     let [last, found] = [2, 1].map(LeaderEpoch::new);
     for error in [gap, LogError::EpochRegression { last, found }] {
         assert!(matches!(told(error), ReplicationError::InvalidRequest(_)));
+    }
+}
+
+#[test]
+fn older_records_are_committed_across_an_epoch_only_once_each_log_has_saved_the_match() {
+    for durability in [Fsync, Replicated] {
+        let [mut a, mut b, _c] = trio(durability, 1);
+        let _id = a.produce(&plain("uncommitted"), Acks::All);
+        a.flush();
+        sync(&mut a, &mut b);
+        let deposed = led_by(&record(durability), 3, &[1, 2, 3]);
+        let present = led_by(&deposed, 1, &[1, 2]);
+        a.apply(&present);
+        b.apply(&present);
+        let saved = Some(present.leader_epoch);
+        assert_eq!(a.log.matched_epoch().unwrap(), saved);
+
+        b.flush();
+        let _lost = a.serve(&b.fetch());
+        assert_eq!(b.log.matched_epoch().unwrap(), None);
+        sync(&mut a, &mut b);
+        assert_eq!(b.log.matched_epoch().unwrap(), saved);
+        assert_eq!(a.high_watermark(), at(1));
+        sync(&mut a, &mut b);
+        assert_eq!(a.high_watermark(), at(2));
+    }
+}
+
+#[test]
+fn only_the_winner_of_an_unclean_election_saves_a_match_for_a_committed_log() {
+    for recovery in [RecoveryState::Recovered, RecoveryState::Recovering] {
+        let [mut a, mut b, _c] = trio(Fsync, 1);
+        let deposed = led_by(&record(Fsync), 3, &[3]);
+        let mut present = led_by(&deposed, 1, &[1]);
+        present.recovery = recovery;
+        a.apply(&present);
+        b.apply(&present);
+        sync(&mut a, &mut b);
+        let is_saved = a.log.matched_epoch().unwrap().is_some();
+        assert_eq!(is_saved, recovery == RecoveryState::Recovering);
+        assert_eq!(b.log.matched_epoch().unwrap(), None);
     }
 }

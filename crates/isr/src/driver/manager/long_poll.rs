@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    BrokerId, NodeEpoch, PartitionId, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest,
+    BrokerId, NodeEpoch, Offset, PartitionId, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest,
     RpcResponse, Unpoisoned,
 };
 use tokio::sync::oneshot;
@@ -311,7 +311,9 @@ fn select_entries(
                 let theirs = high_watermark
                     .min(position.fetch_offset)
                     .max(position.log_start);
-                if length == 0 && log_start <= position.log_start && !is_forced {
+                // Commits wait for a follower that probes, and it waits for this response.
+                let is_awaited = is_forced || entry.high_watermark == Offset::MAX;
+                if length == 0 && log_start <= position.log_start && !is_awaited {
                     if theirs == entry.high_watermark {
                         continue;
                     }

@@ -142,7 +142,7 @@ fn asks_to_copy_again(reply: &FetchReply) -> bool {
 
 /// Whether handling a response may block on the disk, because it needs more than an append to open
 /// files. That is so for a log whose files are closed, a new epoch (which is stored durably before
-/// its first record), a new log start, and a truncation.
+/// its first record), a matched epoch, a new log start, and a truncation.
 pub(super) fn may_block(replicas: &Replicas, partition: PartitionId, reply: &FetchReply) -> bool {
     let Some(replica) = replicas.logs().get(partition) else {
         return false;
@@ -154,6 +154,7 @@ pub(super) fn may_block(replicas: &Replicas, partition: PartitionId, reply: &Fet
             log_start, bytes, ..
         }) => {
             *log_start > log.log_start()
+                || replica.core.is_probing(&**log)
                 || !bytes.is_empty() && (log.append_may_block() || log.last_epoch() != epoch)
         }
         FetchReply::Fetched(ReplicaFetched::Diverging { .. }) | FetchReply::OutOfRange { .. } => {

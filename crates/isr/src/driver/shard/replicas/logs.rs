@@ -10,7 +10,7 @@ use rivven_core_types::{
 
 use super::replica::Replica;
 use crate::config::ReplicationConfig;
-use crate::core::{CompactStatus, PartitionReplica, Settings};
+use crate::core::{CompactStatus, LogHistory, PartitionReplica, Settings};
 use crate::driver::api::LocalLog;
 use crate::driver::api::events::ReplicaEvent;
 use crate::driver::shard::context::ShardContext;
@@ -96,6 +96,14 @@ impl Logs {
             .replicas()
             .flat_map(|replica| replica.core.producer_ids());
         ids.filter(|id| *id < below).max()
+    }
+
+    pub(crate) fn histories(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, LogHistory)> {
+        let history = |id: &PartitionId| {
+            let replica = self.get(*id).filter(|it| !it.core.is_offline())?;
+            Some((*id, replica.core.history(&*replica.log).ok()?))
+        };
+        partitions.iter().filter_map(history).collect()
     }
 
     pub(super) fn replicas(&self) -> impl Iterator<Item = &Replica> {

@@ -237,10 +237,16 @@ impl FetchPositions {
                     positions.syncing.push(partition);
                 }
             }
+            // A leader of any release responds if the follower's high watermark differs from its own.
+            let high_watermark = if core.is_probing(&**log) {
+                Offset::MAX
+            } else {
+                core.high_watermark()
+            };
             positions.entries.push(FetchEntry {
                 partition,
                 position,
-                high_watermark: core.high_watermark(),
+                high_watermark,
                 horizon: copy_horizon(&**log),
             });
         }
