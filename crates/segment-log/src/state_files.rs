@@ -1,5 +1,5 @@
 //! The small files beside the segments, one module each. A log has `meta`, `epochs`, `durable-mark`,
-//! `matched-epoch` and `cut`. The store has `shutdown`, `high-watermarks`, `scrubbed` and `STORED-LOGS`.
+//! `matched-epoch-<epoch>` and `cut`. The store has `shutdown`, `high-watermarks`, `scrubbed` and `STORED-LOGS`.
 
 pub(crate) mod compaction;
 pub(crate) mod durable_mark;

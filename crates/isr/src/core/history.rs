@@ -45,6 +45,13 @@ impl PartitionReplica {
             && self.has_contested_tail(log)
     }
 
+    /// Whether the leader takes this follower's fetches for probes until its first flush.
+    pub(super) fn resembles_probe(&self, log: &dyn ReplicaLog) -> bool {
+        log.durable_end() == Offset::ZERO
+            && self.follows().is_some()
+            && skips_an_epoch(log.last_epoch(), self.state.leader_epoch)
+    }
+
     /// Call it when a response has shown that this follower's log matches the leader's, before the
     /// high watermark moves.
     pub(super) fn end_probing(
@@ -69,7 +76,8 @@ impl PartitionReplica {
         // A replica whose records an unclean election gives up may have a higher last epoch too.
         let gives_up_others = self.state.recovery == RecoveryState::Recovering
             && skips_an_epoch(log.last_epoch(), epoch);
-        if !self.has_contested_tail(log) && !gives_up_others {
+        let has_rivals = self.state.replicas.len() > 1;
+        if !(has_rivals && (self.has_contested_tail(log) || gives_up_others)) {
             return log.assign_epoch_lazily(epoch, log.log_end());
         }
         // The entry in the epoch table serves a controller that compares only the last epochs. It is
@@ -127,6 +135,12 @@ impl LogHistory {
             log_end: log.log_end(),
             epochs,
         })
+    }
+
+    /// Adds the controller's knowledge that this replica has been in the ISR in `epoch` or later, and has
+    /// lost no records since.
+    pub fn note_in_sync(&mut self, epoch: LeaderEpoch) {
+        self.matched_epoch = self.matched_epoch.max(Some(epoch));
     }
 
     /// Whether this log has the higher last epoch, and yet `witness` is the one to elect.
@@ -225,7 +239,11 @@ mod tests {
         }
         let given_up = committed(&[0, 1, 3, 3], 4);
         assert!(given_up.is_deposed_by(&witness, Some(LeaderEpoch::new(5))));
-        assert!(!given_up.is_deposed_by(&witness, Some(LeaderEpoch::new(6))));
+        let later = LeaderEpoch::new(6);
+        assert!(!given_up.is_deposed_by(&witness, Some(later)));
+        let mut follower = committed(&[0, 1, 1], 3);
+        follower.note_in_sync(later);
+        assert!(given_up.is_deposed_by(&follower, Some(later)));
     }
 
     #[test]

@@ -136,7 +136,9 @@ impl PartitionReplica {
 
     /// Whether an acknowledgement may wait for this replica's next flush.
     pub(crate) fn needs_sync(&self, log: &dyn ReplicaLog) -> bool {
-        self.state.durability == Durability::Fsync || self.has_unsynced_transaction(log)
+        self.state.durability == Durability::Fsync
+            || self.has_unsynced_transaction(log)
+            || self.resembles_probe(log)
     }
 
     /// Acknowledges the transactional writes that are committed, and synced on the maximal ISR.

@@ -40,7 +40,6 @@ pub(crate) enum FileKind {
     Stamp = 15,
     Position = 16,
     ScrubProgress = 17,
-    MatchedEpoch = 18,
 }
 
 /// Reads a file of at most `max_bytes`, and returns its body or the reason why it is corrupt.

@@ -40,11 +40,19 @@ fn discounted(
     if !epochs_differ(&claims) {
         return Some((partition, claims));
     }
-    let history_of = |claim: &ReplicaClaim| histories.get(&(partition.id, claim.broker));
-    let logs: Vec<_> = claims.iter().map(history_of).collect::<Option<_>>()?;
     let election = state.last_unclean_election(&partition.id);
+    let mut logs = Vec::new();
+    for claim in &claims {
+        let mut log = histories.get(&(partition.id, claim.broker))?.clone();
+        let ahead = state.unclean_election_ahead_of(&partition.id, claim.broker);
+        // A follower of that election's winner saves no matched epoch if all its records were committed before.
+        if let (Some(log), Some(election), None) = (&mut log, election, ahead) {
+            log.note_in_sync(election);
+        }
+        logs.push(log);
+    }
     let is_deposed = |suspect: &LogHistory| {
-        let mut witnesses = logs.iter().copied().flatten();
+        let mut witnesses = logs.iter().flatten();
         witnesses.any(|witness| suspect.is_deposed_by(witness, election))
     };
     for (claim, log) in claims.iter_mut().zip(&logs) {

@@ -146,6 +146,23 @@ fn older_records_are_committed_across_an_epoch_only_once_each_log_has_saved_the_
 }
 
 #[test]
+fn a_follower_that_would_pass_for_a_probe_flushes_at_once_and_reports_that() {
+    let [mut a, _b, _c] = trio(Replicated, 1);
+    let deposed = led_by(&record(Replicated), 3, &[1, 3]);
+    let present = led_by(&deposed, 1, &[1, 3]);
+    let mut new = Node::new(2);
+    a.apply(&present);
+    new.apply(&present);
+    sync(&mut a, &mut new);
+    assert!(new.fetch().position.is_probe());
+    assert!(new.asked_for(&Output::Flush));
+    new.out.clear();
+    new.flush();
+    assert!(new.asked_for(&Output::Progress));
+    assert!(!new.fetch().position.is_probe());
+}
+
+#[test]
 fn only_the_winner_of_an_unclean_election_saves_a_match_for_a_committed_log() {
     for recovery in [RecoveryState::Recovered, RecoveryState::Recovering] {
         let [mut a, mut b, _c] = trio(Fsync, 1);

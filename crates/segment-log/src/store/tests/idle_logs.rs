@@ -161,18 +161,20 @@ fn an_index_that_cannot_be_read_for_a_while_loses_no_entry() {
 }
 
 #[test]
-fn the_matched_epoch_of_an_idle_log_survives_a_truncation_and_a_power_loss() {
+fn the_matched_epoch_takes_no_space_and_survives_a_truncation_and_a_power_loss() {
     let (vfs, _, mut log) = written(9);
     assert_eq!(log.matched_epoch().unwrap(), None);
     make_idle(&mut *log);
-    log.save_matched_epoch(e(7)).unwrap();
+    for epoch in [9, 10, 10] {
+        log.save_matched_epoch(e(epoch)).unwrap();
+        let path = file(&format!("matched-epoch-{epoch}"));
+        assert!(vfs.read_file(&path, 100).unwrap().is_empty());
+        let after = vfs.copy().lose_power(&mut rivven_core_types::Rng::new(1));
+        let reopened = store(&after).open(partition()).unwrap().log;
+        assert_eq!(reopened.matched_epoch().unwrap(), Some(e(epoch)));
+    }
+    assert!(!vfs.exists(&file("matched-epoch-9")).unwrap());
     assert_eq!(vfs.descriptors(), 0);
     log.truncate_to(o(4)).unwrap();
-
-    let vfs = vfs.lose_power(&mut rivven_core_types::Rng::new(1));
-    let reopened = || store(&vfs).open(partition()).unwrap().log;
-    assert_eq!(reopened().matched_epoch().unwrap(), Some(e(7)));
-    vfs.flip_bit(&file("matched-epoch"), 12, 0).unwrap();
-    let log = reopened();
-    assert_eq!((log.matched_epoch().unwrap(), log.log_end()), (None, o(4)));
+    assert_eq!(log.matched_epoch().unwrap(), Some(e(10)));
 }
