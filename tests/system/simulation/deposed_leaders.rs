@@ -4,7 +4,7 @@ use rivven_core_types::PartitionState;
 use rivven_core_types::test_util::MemVfs;
 
 use super::backups::Fixture;
-use super::restores::marked;
+use super::restores::{any, marked};
 use super::*;
 
 /// The nodes of one partition's replicas, in the order in which they lead.
@@ -138,6 +138,16 @@ impl Scene {
         assert!(status(self.deposed).last_epoch > status(self.witness).last_epoch);
     }
 
+    async fn elect_unclean(&self) {
+        self.wait_for(|it| it.leader.is_none()).await;
+        assert!(self.fixture.cluster.wait(LIMIT, all_active).await);
+        let controller = self.node(self.controller);
+        controller
+            .elect_unclean(self.partition, LIMIT)
+            .await
+            .unwrap();
+    }
+
     async fn assert_nothing_lost(&self) {
         self.wait_for(|it| it.leader.is_some()).await;
         write(&self.fixture.cluster, self.partition, 2, "next").await;
@@ -163,9 +173,50 @@ async fn an_unclean_election_keeps_the_records_that_a_deposed_leader_lacks() {
     let mut scene = Scene::new().await;
     let _backup = scene.depose().await;
     scene.lose_last_leader().await;
-    let election = scene
-        .node(scene.controller)
-        .elect_unclean(scene.partition, LIMIT);
-    election.await.unwrap();
+    scene.elect_unclean().await;
+    scene.assert_nothing_lost().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_that_an_unclean_election_gave_up_loses_to_a_follower_of_its_winner() {
+    let mut scene = Scene::new().await;
+    // The follower is the learner, so that a majority of the voters runs at all times.
+    let learners = |cluster: &SimCluster| any(cluster).raft_status().learners;
+    let has_learner = |cluster: &SimCluster| learners(cluster).len() == 1;
+    assert!(scene.fixture.cluster.wait(LIMIT, has_learner).await);
+    let name = learners(&scene.fixture.cluster).remove(0).name;
+    let mut nodes = [scene.deposed, scene.last_leader, scene.witness];
+    nodes.sort_by_key(|n| name.as_str() == format!("node-{}", n + 1));
+    let [given_up, winner, follower] = nodes;
+
+    write(&scene.fixture.cluster, scene.partition, 0, "shared").await;
+    scene.cut(given_up, winner);
+    scene.cut(given_up, follower);
+    write(
+        &scene.fixture.cluster,
+        scene.partition,
+        1,
+        "committed later",
+    )
+    .await;
+    scene.pass_millis(2_000).await;
+    scene.fixture.stop(follower).await;
+    scene.fixture.stop(winner).await;
+    scene.elect_unclean().await;
+    write(&scene.fixture.cluster, scene.partition, 1, "given up").await;
+
+    scene.fixture.cluster.boot(winner).await.unwrap();
+    assert!(scene.fixture.cluster.wait(LIMIT, all_active).await);
+    scene.fixture.stop(given_up).await;
+    scene.elect_unclean().await;
+    scene.fixture.cluster.boot(follower).await.unwrap();
+    scene.wait_for(|it| it.isr.len() == 2).await;
+
+    scene.fixture.stop(follower).await;
+    scene.fixture.cluster.boot(given_up).await.unwrap();
+    assert!(scene.fixture.cluster.wait(LIMIT, all_active).await);
+    scene.fixture.stop(winner).await;
+    scene.fixture.cluster.boot(follower).await.unwrap();
+    scene.elect_unclean().await;
     scene.assert_nothing_lost().await;
 }
