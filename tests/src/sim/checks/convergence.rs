@@ -56,7 +56,7 @@ pub(crate) fn check_leftovers(ctx: &RunContext) -> Result<(), Broken> {
         let of =
             |invariant| move |detail| (invariant, format!("node {}: {detail}", node.number + 1));
         check_placement(node).map_err(of("no reassignment or drain is left"))?;
-        check_directories(node, &disk).map_err(of("a disk holds only its own logs"))?;
+        check_directories(ctx, node, &disk).map_err(of("a disk holds only its own logs"))?;
         check_files(node, &disk).map_err(of("deleted data leaves the disk"))?;
     }
     Ok(())
@@ -145,14 +145,26 @@ fn directory_of(partition: PartitionId) -> PathBuf {
 
 /// The metadata knows every log of a run. So a truncated tail or a moved replica's log is kept only
 /// where the metadata records an unclean election or an unclean recovery of that partition.
-fn check_directories(node: &Node, disk: &MemVfs) -> Result<(), String> {
+/// A leader also keeps its records if a rollback has left them behind the tiered ones.
+fn check_directories(ctx: &RunContext, node: &Node, disk: &MemVfs) -> Result<(), String> {
     let own: BTreeSet<_> = assigned(node).into_iter().map(directory_of).collect();
     let state = node.coordinator.cluster_state();
+    let rollbacks = ctx.history().rollbacks.clone();
+    let may_lack_tiered = |id: PartitionId| {
+        let mut own = rollbacks.iter().filter(|(n, _)| *n == node.number);
+        let was_rolled_back = own.any(|(_, only)| only.is_none_or(|only| only == id));
+        was_rolled_back && state.bucket().partition(id).is_some()
+    };
     let is_explained = |file: &Path| {
         let name = file.parent().and_then(Path::file_stem);
         let name = name.unwrap_or_default().to_string_lossy();
         let mut partitions = state.partitions().map(|record| record.id);
-        partitions.any(|id| id.to_string() == name && state.last_unclean_election(&id).is_some())
+        let is_truncated = file.starts_with(Path::new(LOGS).join("truncated"));
+        partitions
+            .find(|id| id.to_string() == name)
+            .is_some_and(|id| {
+                state.last_unclean_election(&id).is_some() || is_truncated && may_lack_tiered(id)
+            })
     };
     let entries = disk.read_dir(LOGS.as_ref()).map_err(|e| e.to_string())?;
     let is_directory = |path: &&PathBuf| disk.read_dir(path).is_ok();

@@ -103,6 +103,8 @@ pub(crate) struct History {
     pub(crate) promised: BTreeMap<(usize, PartitionId), (u64, Offset)>,
     /// The partition that the last rollback of logs affects, unless it affects all.
     pub(crate) rolled_back: Option<PartitionId>,
+    /// Each node whose logs were rolled back, with that partition.
+    pub(crate) rollbacks: Vec<(usize, Option<PartitionId>)>,
     /// Set if the node may not notice that rollback.
     pub(crate) recent_copy: Option<RecentCopy>,
     pub(crate) queue: crate::queue_history::QueueHistory,

@@ -54,6 +54,7 @@ pub(super) async fn roll_back(
     ctx.begin_rollback(n);
     let recent_copy = RecentCopy::of_age(ctx, copied_at.elapsed());
     ctx.history().rolled_back = only;
+    ctx.history().rollbacks.push((n, only));
     ctx.history().recent_copy = recent_copy;
     if is_clean {
         let mut stops = JoinSet::new();
