@@ -201,20 +201,25 @@ impl Patient {
     }
 }
 
-/// The nodes that are much slower than the others now. `divisor` lowers all limits.
+/// The nodes that are much slower than the others now. `divisor` lowers the limits.
 fn symptoms(
     up: &[&Vitals],
     known: &BTreeSet<BrokerId>,
     settings: &Settings,
     divisor: u32,
 ) -> BTreeMap<BrokerId, Ailment> {
-    let [disk, network] = [settings.slow_sync, settings.slow_round_trip].map(|floor| Limit {
+    let [disk, cpu] = [settings.slow_sync, settings.slow_round_trip].map(|floor| Limit {
         floor: floor / divisor,
         factor: FACTOR / divisor,
     });
+    // A distant node cannot get below its distance, so it would never return.
+    let network = Limit {
+        floor: settings.slow_round_trip,
+        ..cpu
+    };
     let mut found = bad_links(up, known, network);
     // A starved CPU also delays the node's messages, so it is the better explanation.
-    found.extend(outliers(up, |node| node.cpu_wait, network).map(|id| (id, Ailment::Cpu)));
+    found.extend(outliers(up, |node| node.cpu_wait, cpu).map(|id| (id, Ailment::Cpu)));
     found.extend(outliers(up, |node| node.sync, disk).map(|id| (id, Ailment::Disk)));
     found
 }

@@ -114,6 +114,25 @@ fn each_relapse_doubles_the_time_to_return() {
 }
 
 #[test]
+fn a_distant_node_returns_at_its_usual_round_trip() {
+    let usual = Settings::default().slow_round_trip * 3 / 4;
+    for ailment in [Ailment::Network, Ailment::Replication] {
+        let mut ward = Ward::new(3);
+        ward.links(|node, _| node == 3);
+        ward.vitals[2].starves_followers = ailment == Ailment::Replication;
+        assert_eq!(ward.after(2), [(3, ailment)]);
+        ward.vitals[2].starves_followers = false;
+        for node in &mut ward.vitals {
+            for (_, time) in &mut node.round_trips {
+                *time = usual.min(*time);
+            }
+        }
+        assert_eq!(ward.after(15).len(), 1);
+        assert_eq!(ward.after(1), []);
+    }
+}
+
+#[test]
 fn a_process_that_keeps_losing_its_session_flaps_but_one_that_restarts_does_not() {
     for restarts in [false, true] {
         let mut ward = Ward::new(3);
