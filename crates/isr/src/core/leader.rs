@@ -129,9 +129,10 @@ impl PartitionReplica {
         if position.fetch_offset < log.log_start() {
             return Err(out_of_range);
         }
-        if let Some(EpochEnd { epoch, end }) =
-            divergence(fetch, log).or_else(|| self.begins_too_late(fetch, log))
-        {
+        let diverging = divergence(fetch, log)
+            .or_else(|| self.begins_too_late(fetch, log))
+            .or_else(|| self.ends_unverified(fetch, log));
+        if let Some(EpochEnd { epoch, end }) = diverging {
             return Ok(ReplicaFetched::Diverging { epoch, end });
         }
         // A follower epoch above this log's last epoch is not part of this log's history.
@@ -172,6 +173,26 @@ impl PartitionReplica {
         let may_be_elected =
             || self.maximal_isr().contains(broker) || self.state.elr.contains(broker);
         (is_above && !may_be_elected()).then(|| EpochEnd {
+            epoch: LeaderEpoch::new(-1),
+            end: log.log_start(),
+        })
+    }
+
+    /// Returns the offset to which a follower must reset if its records end exactly at the leader's
+    /// log start, and their epoch has been deleted here. They may differ from the committed ones, so
+    /// a mere deletion could leave it with open transactions and sequence numbers that no other
+    /// replica has. A follower that has fetched in this epoch was compared while that was possible.
+    fn ends_unverified(&self, fetch: &ReplicaFetch, log: &dyn ReplicaLog) -> Option<EpochEnd> {
+        let position = &fetch.position;
+        let Role::Leader(leader) = &self.role else {
+            return None;
+        };
+        let is_unverified = position.fetch_offset == log.log_start()
+            && position.log_start < position.fetch_offset
+            && leader.remotes.get(fetch.broker)?.progress.is_none()
+            && position.last_fetched_epoch < log.last_epoch()
+            && log.epoch_end(position.last_fetched_epoch?).is_none();
+        is_unverified.then(|| EpochEnd {
             epoch: LeaderEpoch::new(-1),
             end: log.log_start(),
         })

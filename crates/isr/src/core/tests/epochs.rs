@@ -90,3 +90,24 @@ fn a_leader_that_continues_in_the_next_epoch_acknowledges_waiting_writes() {
         assert!(a.acks()[&written].is_err());
     }
 }
+
+#[test]
+fn a_tail_that_ends_at_the_leaders_log_start_leaves_no_producer_behind() {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 1);
+    let _id = a.produce(&idempotent(7, 0), Acks::All);
+    let next = led_by(&record(Durability::Fsync), 2, &[2, 3]);
+    for node in [&mut a, &mut b, &mut c] {
+        node.apply(&next);
+    }
+    let _id = b.produce(&plain("committed"), Acks::All);
+    b.flush();
+    sync(&mut b, &mut c);
+    sync(&mut b, &mut c);
+    let _id = b.delete(Some(at(2)));
+    assert_eq!((b.log.log_start(), a.end()), (at(2), at(2)));
+    assert_eq!(a.core.producer_ids().count(), 1);
+
+    sync(&mut b, &mut a);
+    assert_eq!((a.log.log_start(), a.end()), (at(2), at(2)));
+    assert_eq!(a.core.producer_ids().count(), 0);
+}
