@@ -288,7 +288,7 @@ async fn exercise(
     if let Some(operator) = operator {
         operator.check_at_end().await;
     }
-    convergence::eventually(ctx, || convergence::check(ctx)).await;
+    convergence::converge(ctx).await;
     if let Some(archive) = archive {
         archive.check_at_end(options.buckets, actors).await;
     }

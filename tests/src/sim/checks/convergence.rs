@@ -10,6 +10,7 @@ use rivven_core_types::{PartitionId, RecoveryState, Vfs};
 use rivven_isr::{PartitionStatus, ReplicaRole};
 use rivven_swim::MemberState;
 
+use super::health::await_demoted;
 use crate::compacted::Broken;
 use crate::sim::state::context::{Node, RECOVERY_LIMIT, RunContext};
 use crate::sim::world::cluster::LOGS;
@@ -20,7 +21,17 @@ const POLL: Duration = Duration::from_millis(250);
 
 /// Waits until `check` passes, and reports what it still finds after the recovery limit.
 pub(crate) async fn eventually(ctx: &RunContext, check: impl Fn() -> Result<(), Broken>) {
-    let until = tokio::time::Instant::now() + RECOVERY_LIMIT;
+    within(RECOVERY_LIMIT, ctx, check).await;
+}
+
+/// Waits until all nodes pass [`check`]. A node may be demoted just after the cluster was whole.
+pub(crate) async fn converge(ctx: &RunContext) {
+    let limit = await_demoted(ctx, |ctx| check(ctx).is_ok()).await;
+    within(limit, ctx, || check(ctx)).await;
+}
+
+async fn within(limit: Duration, ctx: &RunContext, check: impl Fn() -> Result<(), Broken>) {
+    let until = tokio::time::Instant::now() + limit;
     while ctx.violation().is_none()
         && let Err((invariant, detail)) = check()
     {

@@ -36,11 +36,19 @@ const DEMOTION_DELAY: Duration = Duration::from_secs(10);
 /// A node that those faults get demoted first has time to return.
 pub(crate) async fn becomes_whole(ctx: &RunContext) -> bool {
     let is_whole = |ctx: &RunContext| is_healthy(ctx) && replicated(ctx);
-    let is_decided = |ctx: &RunContext| !has_no_slow_node(ctx) || is_whole(ctx);
+    let limit = await_demoted(ctx, is_whole).await;
+    ctx.wait(limit, is_whole).await
+}
+
+/// Lets a node return that the faults get demoted before `is_done` holds. Returns what is left of the recovery limit.
+pub(super) async fn await_demoted(
+    ctx: &RunContext,
+    is_done: impl Fn(&RunContext) -> bool,
+) -> Duration {
+    let is_decided = |ctx: &RunContext| !has_no_slow_node(ctx) || is_done(ctx);
     ctx.wait(DEMOTION_DELAY, is_decided).await;
     if has_no_slow_node(ctx) {
-        let limit = RECOVERY_LIMIT.saturating_sub(DEMOTION_DELAY);
-        return ctx.wait(limit, is_whole).await;
+        return RECOVERY_LIMIT.saturating_sub(DEMOTION_DELAY);
     }
     let state = ctx
         .running()
@@ -49,7 +57,7 @@ pub(crate) async fn becomes_whole(ctx: &RunContext) -> bool {
     let slow = Vec::from_iter(state.iter().flat_map(|state| state.slow_brokers()));
     ctx.log(format!("demoted nodes have yet to return: {slow:?}"));
     ctx.wait(LONGEST_DEMOTION, has_no_slow_node).await;
-    ctx.wait(RECOVERY_LIMIT, is_whole).await
+    RECOVERY_LIMIT
 }
 
 /// Whether no node knows of a demoted one.
