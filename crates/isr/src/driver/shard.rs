@@ -280,6 +280,7 @@ impl Shard {
             | Command::NextScrub { .. }
             | Command::Cleaning(_)
             | Command::Producers { .. }
+            | Command::Histories { .. }
             | Command::Shutdown { .. } => true,
             Command::Tick => {
                 self.retention.is_due(self.now())
@@ -297,7 +298,6 @@ impl Shard {
             | Command::Export(_)
             | Command::CheckRetention(_)
             | Command::HighestProducer { .. }
-            | Command::Histories { .. }
             | Command::ListOffset { .. }
             | Command::EpochEnd { .. }
             | Command::Scrubbed(_)

@@ -106,7 +106,14 @@ impl UncleanRecovery {
         for some in partitions.chunks(MAX_PARTITIONS_PER_CALL) {
             let request = some.to_vec();
             let reply = if *node == self.own_name {
-                own_histories(self.replicas.manager().cloned(), request).await
+                let own = own_histories(self.replicas.manager().cloned(), request);
+                let own = tokio::time::timeout(CALL_DEADLINE, own).await;
+                own.unwrap_or_else(|_| {
+                    Err(RpcError::Timeout {
+                        peer: node.clone(),
+                        waited: CALL_DEADLINE,
+                    })
+                })
             } else {
                 LOG_HISTORIES
                     .call(&*self.rpc, node, &request, CALL_DEADLINE)
@@ -114,6 +121,10 @@ impl UncleanRecovery {
             };
             match reply {
                 Ok(reply) => {
+                    let missing = some.len().saturating_sub(reply.len());
+                    if missing > 0 {
+                        tracing::warn!(%node, missing, "elections wait for logs that cannot be read");
+                    }
                     for (id, history) in reply {
                         histories.insert((id, broker.id), Some(history));
                     }

@@ -86,8 +86,8 @@ async fn run_rounds(
     let mut was_slow = false;
     while queue.recv_many(&mut round, MAX_ROUND).await > 0 {
         let end = if was_slow || shard.may_block(&round) {
-            // Opening or removing many logs takes long even on a fast disk.
-            let is_metered = !round.iter().any(opens_or_removes_logs);
+            // Opening, reading or removing many logs takes long even on a fast disk.
+            let is_metered = !round.iter().any(visits_many_logs);
             if is_metered {
                 shard.meter().begin_round(shard.now());
             }
@@ -115,10 +115,13 @@ async fn run_rounds(
     }
 }
 
-const fn opens_or_removes_logs(command: &Command) -> bool {
+const fn visits_many_logs(command: &Command) -> bool {
     matches!(
         command,
-        Command::Apply { .. } | Command::OpenLogs { .. } | Command::Remove { .. }
+        Command::Apply { .. }
+            | Command::OpenLogs { .. }
+            | Command::Remove { .. }
+            | Command::Histories { .. }
     )
 }
 

@@ -90,6 +90,9 @@ async fn a_shard_works_among_its_callers_and_leaves_what_is_slow_to_its_thread()
     // The first tick applies retention, which may sync files.
     let settled = async { while write().await {} };
     tokio::time::timeout(WAIT, settled).await.unwrap();
+    // A history is read from a file.
+    manager.log_histories(&[partition]).await.unwrap();
+    assert!(clock.was_seen_by_a_shards_thread());
     // From now on every round takes long.
     clock.step.store(5_000_000, Ordering::SeqCst);
     let slow = async { while !write().await {} };
