@@ -35,6 +35,8 @@ pub(super) struct Archive {
     inputs: Vec<PartitionId>,
     takes_backups: bool,
     requests: Mutex<Requests>,
+    /// Held until the operator's last call has ended, which may be seconds after the faults.
+    operating: tokio::sync::Mutex<()>,
 }
 
 /// The node's cipher is tested by itself.
@@ -90,6 +92,7 @@ impl Archive {
             inputs: inputs.to_vec(),
             takes_backups,
             requests: Mutex::default(),
+            operating: tokio::sync::Mutex::default(),
         });
         let own = Arc::clone(&this);
         actors
@@ -122,6 +125,7 @@ impl Archive {
         if !self.takes_backups {
             return;
         }
+        let _operating = self.operating.lock().await;
         let mut rng = self.ctx.fork_rng();
         pause(&mut rng, 4_000).await;
         let mut schedule = (rng.below(2) == 0).then_some(BackupSchedule::new(4, 3));
@@ -164,6 +168,7 @@ impl Archive {
         let after = self
             .call(rng, |bucket| bucket.request_backup(is_full))
             .await?;
+        self.ctx.log(format!("a backup after {after} is requested"));
         self.requests.lock().unpoisoned().insert(after, committed);
         Some(after)
     }
@@ -244,6 +249,8 @@ impl Archive {
             return Some(());
         }
         let settled = timeout(RECOVERY_LIMIT, async {
+            // A late request would leave a backup after the last prune.
+            drop(self.operating.lock().await);
             loop {
                 if let Some(backups) = self.settle(&mut rng).await {
                     break backups;
