@@ -14,7 +14,9 @@ use tokio::task::JoinSet;
 
 use super::checks::final_logs::{check_logs, check_tiered_logs};
 use super::checks::groups::settled;
-use super::checks::health::{are_logs_equal, becomes_whole, diagnose, is_healthy, replicated};
+use super::checks::health::{
+    are_logs_equal, await_demoted, becomes_whole, diagnose, is_healthy, replicated,
+};
 use super::checks::observer::{observe, watch_in_sync_sets};
 use super::checks::panics::Collector;
 use super::checks::{compaction, convergence, queues, transactions};
@@ -453,12 +455,9 @@ async fn recover(
 }
 
 async fn wait_until_equal(ctx: &RunContext) {
-    if !ctx
-        .wait(RECOVERY_LIMIT, |s| {
-            is_healthy(s) && replicated(s) && are_logs_equal(s)
-        })
-        .await
-    {
+    let is_equal = |s: &RunContext| is_healthy(s) && replicated(s) && are_logs_equal(s);
+    let limit = await_demoted(ctx, is_equal).await;
+    if !ctx.wait(limit, is_equal).await {
         ctx.violate("replicas become equal", diagnose(ctx));
     }
 }

@@ -41,7 +41,7 @@ pub(crate) async fn becomes_whole(ctx: &RunContext) -> bool {
 }
 
 /// Lets a node return that the faults get demoted before `is_done` holds. Returns what is left of the recovery limit.
-pub(super) async fn await_demoted(
+pub(crate) async fn await_demoted(
     ctx: &RunContext,
     is_done: impl Fn(&RunContext) -> bool,
 ) -> Duration {
