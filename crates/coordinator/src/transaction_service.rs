@@ -293,6 +293,14 @@ impl TransactionService {
         self.0.cluster.current().level() >= MetadataLevel::TENTH
     }
 
+    /// Whether every node knows [`Call::ResolveAfterGap`]. It does not wait for the level to rise,
+    /// because the leaders ask as soon as the backups of an earlier release are restored.
+    fn may_report_gaps(&self) -> bool {
+        let cluster = self.0.cluster.current();
+        let supported = cluster.next_level().unwrap_or_else(|| cluster.level());
+        supported >= MetadataLevel::SIXTEENTH
+    }
+
     fn check_level(&self) -> Result<(), TransactionError> {
         let cluster = self.0.cluster.current();
         if cluster.level() >= LEVEL {

@@ -434,15 +434,19 @@ impl TransactionAuthority for TransactionCoordinator {
         &self,
         inquiry: Inquiry,
     ) -> BoxFuture<'static, Result<Resolution, TransactionError>> {
-        let first_record = inquiry
-            .first_record
-            .filter(|_| self.state().tracks_starts());
+        let state = self.state();
+        let first_record = inquiry.first_record.filter(|_| state.tracks_starts());
         let call = self.call(match first_record {
             Some(first_record) => Op::ResolveFrom(inquiry, first_record),
             None => Op::Resolve(inquiry),
         });
         Box::pin(async move {
             match call.await? {
+                Reply::Resolved(_, Resolution::Decided(marker))
+                    if !state.may_report(marker, &inquiry) =>
+                {
+                    Ok(Resolution::Unknown)
+                }
                 Reply::Resolved(_, resolution) => Ok(resolution),
                 _ => Err(TransactionError::Unavailable),
             }

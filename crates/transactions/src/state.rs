@@ -4,6 +4,8 @@ mod apply;
 mod transitions;
 
 use rivven_core_types::transaction::TransactionalId;
+#[cfg(feature = "tokio")]
+use rivven_core_types::transaction::{Inquiry, Marker};
 use rivven_core_types::{LogIndex, ProducerId, UnixMillis};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
@@ -59,6 +61,22 @@ impl TransactionsState {
     /// The generation with which all producer ids were last renewed, or 0.
     pub const fn generation(&self) -> u64 {
         self.generation
+    }
+
+    /// Whether a pending marker may be the answer to `inquiry`.
+    ///
+    /// A V1 commit from before a renewal may have been completed in the entries that were lost. The
+    /// open transaction may then be a later one of the same epoch, which was never committed.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn may_report(&self, marker: Marker, inquiry: &Inquiry) -> bool {
+        let id = inquiry.producer.id;
+        let is_retired = |record: &ProducerRecord| {
+            record.producer.id != id || record.producer.epoch.get() == i16::MAX
+        };
+        let precedes_renewal =
+            self.generation > 0 && self.by_producer_id(id).is_some_and(is_retired);
+        let is_v1_commit = marker.outcome.is_commit() && marker.producer == inquiry.producer;
+        !(precedes_renewal && is_v1_commit && inquiry.follows_forgotten_marker)
     }
 
     /// Whether [`crate::TransactionCoordinator::track_starts`] has been called.

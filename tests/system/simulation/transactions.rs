@@ -186,6 +186,8 @@ impl Writer {
         };
         let mut options = ProduceOptions::default();
         options.transaction = Some((id, self.protocol));
+        // Its earlier batches may have been deleted.
+        options.may_resume = self.protocol == Protocol::V1;
         retry(async || {
             let leader = fixture
                 .leader(partition)

@@ -40,6 +40,8 @@ pub(crate) enum Call {
     EnlistAt(Enlistment, BTreeMap<PartitionId, LogPoint>),
     /// From metadata level 10: `Resolve`, with the transaction's first record.
     ResolveFrom(Inquiry, LogPoint),
+    /// From metadata level 16: `ResolveFrom`, for a transaction that follows a forgotten marker.
+    ResolveAfterGap(Inquiry, LogPoint),
 }
 
 impl Call {
@@ -53,7 +55,7 @@ impl Call {
                 (asked.id.as_str().len(), asked.partitions.len() + ends.len())
             }
             Self::Resolve(_) => (0, 0),
-            Self::ResolveFrom(..) => (0, 1),
+            Self::ResolveFrom(..) | Self::ResolveAfterGap(..) => (0, 1),
             Self::Abort(id) | Self::Init(id, _) | Self::End(id, ..) => (id.as_str().len(), 0),
             Self::Stage(..) => {
                 let encoded = (Codec::body::<MAX_RPC_FRAME_BYTES>().encode)(self);

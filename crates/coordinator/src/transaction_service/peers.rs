@@ -73,6 +73,11 @@ impl TransactionService {
                 asked.first_record = Some(first_record);
                 self.resolve_here(asked).await?
             }
+            Call::ResolveAfterGap(mut asked, first_record) => {
+                asked.first_record = Some(first_record);
+                asked.follows_forgotten_marker = true;
+                self.resolve_here(asked).await?
+            }
             Call::Abort(id) => Answer::Aborted(self.coordinator().await?.abort(&id).await?),
             Call::Init(id, timeout) => {
                 Answer::Producer(self.init_producer(&id, timeout, None).await?)

@@ -76,10 +76,11 @@ impl TransactionAuthority for TransactionService {
         &self,
         inquiry: Inquiry,
     ) -> BoxFuture<'static, Result<Resolution, TransactionError>> {
-        let first_record = inquiry.first_record.filter(|_| self.may_track_starts());
-        let call = self.call(match first_record {
-            Some(first_record) => Call::ResolveFrom(inquiry, first_record),
-            None => Call::Resolve(inquiry),
+        let has_gap = inquiry.follows_forgotten_marker && self.may_report_gaps();
+        let call = self.call(match inquiry.first_record {
+            Some(first) if has_gap => Call::ResolveAfterGap(inquiry, first),
+            Some(first) if self.may_track_starts() => Call::ResolveFrom(inquiry, first),
+            _ => Call::Resolve(inquiry),
         });
         Box::pin(async move {
             match call.await? {

@@ -110,6 +110,11 @@ pub struct Inquiry {
     /// lost from a later one of the same epoch. It is not serialized.
     #[serde(skip)]
     pub first_record: Option<LogPoint>,
+    /// Whether the transaction follows a marker that the leader has forgotten. A coordinator that
+    /// was restored may still have to write that marker, and must not report it for this
+    /// transaction. It is not serialized.
+    #[serde(skip)]
+    pub follows_forgotten_marker: bool,
 }
 
 impl Inquiry {
@@ -120,6 +125,7 @@ impl Inquiry {
             partition,
             abort: false,
             first_record: None,
+            follows_forgotten_marker: false,
         }
     }
 

@@ -11,10 +11,12 @@
 use std::time::Duration;
 
 use rivven_core_types::transaction::{
-    IsolationLevel, LogPoint, Marker, Producer, Protocol, TransactionError, TransactionNumber,
+    Inquiry, IsolationLevel, LogPoint, Marker, Producer, Protocol, TransactionError,
+    TransactionNumber,
 };
 use rivven_core_types::{
-    BatchHeader, Durability, LeaderEpoch, MonoTime, Offset, ProducerId, RecordBatch, ReplicaLog,
+    BatchHeader, Durability, LeaderEpoch, LogError, MonoTime, Offset, ProducerId, RecordBatch,
+    ReplicaLog,
 };
 
 use super::leader::ack;
@@ -310,9 +312,13 @@ impl PartitionReplica {
         let superseded = |end| Ok(SequenceCheck::Duplicate { base: end, end });
         let (transactions, rank) = (self.producers.transactions(), (epoch, marker.number));
         let repeated = (transactions.last_marker(id)).filter(|last| rank <= last.rank);
-        // A coordinator that was restored may confirm a commit that this log has already. The open
-        // transaction is then a later one.
-        if confirmed.is_some() && !(repeated.is_some() && marker.outcome.is_commit()) {
+        let open = transactions.open_of(id);
+        let open_rank = open.and_then(|open| Some((open.producer.epoch, open.number?)));
+        let precedes_open = open_rank.is_some_and(|open_rank| rank < open_rank);
+        // A coordinator that was restored may confirm a commit that this log has had already. The
+        // open transaction is then a later one.
+        let is_old_commit = marker.outcome.is_commit() && (repeated.is_some() || precedes_open);
+        if confirmed.is_some() && !is_old_commit {
             return append_if(confirmed == self.open_transaction(id));
         }
         if let Some(last) = repeated {
@@ -321,23 +327,20 @@ impl PartitionReplica {
         let Some((current, end)) = self.producers.position_of(id) else {
             return Ok(SequenceCheck::Fresh);
         };
-        if epoch < current {
+        if epoch < current || precedes_open {
             return superseded(end);
         }
-        let Some(open) = transactions.open_of(id) else {
+        let Some(open) = open else {
             return Ok(SequenceCheck::Fresh);
         };
-        match open.number {
-            Some(number) if rank < (open.producer.epoch, number) => superseded(end),
-            // The marker may be a delayed copy of an earlier marker that this log no longer has.
-            None if epoch == open.producer.epoch => Err(CONCURRENT),
-            // A later transaction's marker must not commit an orphan.
-            number => append_if(
-                !marker.outcome.is_commit()
-                    || marker.producer <= open.producer.next_epoch()
-                        && number.is_none_or(|number| number == marker.number),
-            ),
+        if marker.outcome.is_commit() {
+            // A later transaction's marker must not commit an orphan. The epoch cannot tell them
+            // apart: a V2 commit has the next epoch, and so has the commit of the next V1 producer.
+            let is_near = marker.producer <= open.producer.next_epoch();
+            return append_if(is_near && open.number == Some(marker.number));
         }
+        // In the same epoch, it may be a delayed copy of an abort that this log no longer has.
+        append_if(open.number.is_some() || epoch != open.producer.epoch)
     }
 
     /// Updates the producer table for a write that the leader has appended at `base`.
@@ -375,6 +378,44 @@ impl PartitionReplica {
             first_offset: open.first,
             leader_epoch: self.state.leader_epoch,
         })
+    }
+
+    /// Adds what the log knows about the start of `transaction` to a question about it.
+    pub(crate) fn locate(
+        &self,
+        mut inquiry: Inquiry,
+        transaction: OpenTransaction,
+        log: &dyn ReplicaLog,
+    ) -> Result<Inquiry, LogError> {
+        inquiry.first_record = Some(self.point_of(transaction.first_offset, log));
+        inquiry.follows_forgotten_marker = self.follows_forgotten_marker(transaction, log)?;
+        Ok(inquiry)
+    }
+
+    /// Whether `transaction` may follow one of the same epoch whose marker this replica has
+    /// forgotten. That happens when the marker is deleted, or its producer is evicted or expires.
+    fn follows_forgotten_marker(
+        &self,
+        transaction: OpenTransaction,
+        log: &dyn ReplicaLog,
+    ) -> Result<bool, LogError> {
+        let id = transaction.producer.id;
+        let transactions = self.producers.transactions();
+        let is_numbered = transactions
+            .open_of(id)
+            .is_some_and(|it| it.number.is_some());
+        if is_numbered || transactions.last_marker(id).is_some() {
+            return Ok(false);
+        }
+        // Sequence numbers start at 0 in each epoch.
+        match log.read(transaction.first_offset, log.log_end(), 1) {
+            Ok(read) => {
+                let first = BatchHeader::parse(&read.bytes);
+                Ok(!first.is_ok_and(|first| first.base_sequence == 0))
+            }
+            Err(error) if error.is_shortage() => Err(error),
+            Err(_deleted_or_damaged) => Ok(true),
+        }
     }
 
     /// The leader epoch and offset of the record at `offset`. For a deleted record, the epoch may

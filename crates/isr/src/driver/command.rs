@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use rivven_core_types::transaction::{
-    Enlistment, LogPoint, TransactionError, TransactionNumber, TransactionalId,
+    Enlistment, Inquiry, TransactionError, TransactionNumber, TransactionalId,
 };
 use rivven_core_types::{
     AlterPartitionProposal, BrokerId, CleaningJob, CleaningProgress, EpochEnd, LeaderEpoch,
@@ -213,11 +213,11 @@ pub(super) enum TransactionCommand {
         producer: ProducerId,
         reply: Responder<Option<OpenTransaction>>,
     },
-    /// Asks for the leader epoch and offset of a record.
+    /// Adds what the log knows about the start of a transaction to a question about it.
     Locate {
-        partition: PartitionId,
-        offset: Offset,
-        reply: Responder<LogPoint>,
+        inquiry: Inquiry,
+        transaction: OpenTransaction,
+        reply: Responder<Inquiry>,
     },
     /// The coordinator has reported the number of an open transaction.
     Numbered {

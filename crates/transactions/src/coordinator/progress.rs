@@ -122,7 +122,9 @@ impl<T> Core<T> {
         let progress = self.progress.entry(id.clone());
         let waiters = &mut progress.or_insert_with(Progress::new).waiters;
         let waits = match &result {
-            Ok(reply) => waits_for_markers(&op) && *reply != Reply::NeedsProducerId,
+            // The request for a new producer id waits too. A pending marker of an earlier id would
+            // look like one that a renewal has left.
+            Ok(_) => waits_for_markers(&op),
             Err(error) => *error == TransactionError::Concurrent,
         };
         if !waits {

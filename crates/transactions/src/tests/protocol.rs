@@ -128,6 +128,44 @@ async fn a_renewal_retires_every_producer_id_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_commit_from_before_a_renewal_ends_no_transaction_that_follows_a_forgotten_marker() {
+    let rig = Rig::new();
+    // Only a renewal after the commit counts.
+    rig.coordinator.renew(1).await.unwrap();
+    rig.world().offline.insert(partition(0));
+    let p = rig.at_last_epoch().await;
+    rig.add(p, 0).await.unwrap();
+    rig.end(p, V1, Commit).await.unwrap();
+    let is_committed = async |follows_forgotten_marker| {
+        let mut inquiry = Inquiry::new(p, partition(0));
+        inquiry.follows_forgotten_marker = follows_forgotten_marker;
+        let resolution = rig.coordinator.resolve(inquiry).await.unwrap();
+        matches!(resolution, Resolution::Decided(marker) if marker.outcome == Commit)
+    };
+    // The end of the epochs is no renewal.
+    assert_eq!(rig.init(None).await, Err(TransactionError::Concurrent));
+    assert!(is_committed(true).await);
+    rig.coordinator.renew(2).await.unwrap();
+    assert!(!is_committed(true).await);
+    assert!(is_committed(false).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_v2_commit_from_before_a_renewal_is_reported_because_its_epoch_has_one_transaction() {
+    let rig = Rig::new();
+    rig.world().offline.insert(partition(0));
+    let p = rig.init(None).await.unwrap();
+    rig.add(p, 0).await.unwrap();
+    let next = rig.end(p, V2, Commit).await.unwrap();
+    rig.coordinator.renew(1).await.unwrap();
+    let mut inquiry = Inquiry::new(p, partition(0));
+    inquiry.follows_forgotten_marker = true;
+    let marker = Marker::new(next, TransactionNumber::new(1), Commit);
+    let resolution = rig.coordinator.resolve(inquiry).await;
+    assert_eq!(resolution, Ok(Resolution::Decided(marker)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_damaged_snapshot_is_refused_or_harmless() {
     let rig = Rig::new();
     let p = rig.init(None).await.unwrap();

@@ -1,6 +1,7 @@
 //! The whole cluster loses power, is restored from backups, or loses its quorum.
 
 use rivven_core_types::Durability;
+use rivven_core_types::test_util::MemVfs;
 
 use super::*;
 
@@ -104,4 +105,70 @@ async fn nothing_hangs_after_a_quorum_is_recovered_from_a_node_that_missed_decis
         writer.end(&fixture, Outcome::Commit).await.unwrap_err();
         assert_works_again(&fixture, protocol).await;
     }
+}
+
+/// Recovers the quorum from node `n`, after one of its directories has gone back to `older`.
+async fn recover_with_older(fixture: &mut Fixture, n: usize, directory: &str, older: &MemVfs) {
+    fixture.kill_all();
+    let disk = &fixture.cluster.nodes[n].disk;
+    disk.restore_directory(directory.as_ref(), older);
+    fixture.plan(n, &[]).apply(false).unwrap();
+    fixture.cluster.boot(n).await.unwrap();
+    fixture.wait_led(n).await;
+    fixture.replace(n, &[(n + 1) % 3, (n + 2) % 3]).await;
+    fixture.wait_healthy().await;
+}
+
+fn assert_marker_is_pending(fixture: &Fixture, coordinator: usize) {
+    let state = fixture.node(coordinator).transactions().applied_state();
+    assert_eq!(state.get("writer").unwrap().decided.len(), 1);
+}
+
+/// The marker has the epoch after that of the aborted records, as their V2 commit would.
+#[tokio::test(start_paused = true)]
+async fn the_commit_of_the_next_producer_takes_over_no_records_whose_abort_marker_is_lost() {
+    let mut fixture = Fixture::empty(11, &[]).await;
+    let n = fixture.coordinator().unwrap();
+    let mut writer = Writer::init(&fixture, "writer", Protocol::V1, NEVER).await;
+    writer.transact(&fixture, "before", Outcome::Commit).await;
+    writer.write(&fixture, "aborted").await;
+    let older = fixture.back_up(n);
+    writer.end(&fixture, Outcome::Abort).await.unwrap();
+    let mut next = Writer::init(&fixture, "writer", Protocol::V1, NEVER).await;
+    next.transact(&fixture, "lost", Outcome::Commit).await;
+    assert_marker_is_pending(&fixture, n);
+    recover_with_older(&mut fixture, n, "/data/logs", &older).await;
+    fixture.assert_committed(&["before"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_commit_ends_no_later_transaction_in_a_log_that_has_forgotten_the_first() {
+    let mut fixture = Fixture::empty(12, &[]).await;
+    let n = fixture.coordinator().unwrap();
+    let mut writer = Writer::init(&fixture, "writer", Protocol::V1, NEVER).await;
+    writer.transact(&fixture, "deleted", Outcome::Commit).await;
+    assert_marker_is_pending(&fixture, n);
+    let older = fixture.back_up(n);
+    fixture.assert_committed(&["deleted"]).await;
+    for partition in &fixture.partitions {
+        let leader = fixture.node(fixture.leader(*partition).unwrap());
+        let replication = leader.replication().unwrap();
+        let deleted = replication.delete_records(*partition, None, LIMIT);
+        deleted.await.unwrap();
+    }
+    // An empty log forgets its producers when it is opened.
+    fixture.pass(12).await;
+    fixture.kill_all();
+    for n in 0..3 {
+        fixture.cluster.boot(n).await.unwrap();
+    }
+    fixture.wait_healthy().await;
+    for partition in &fixture.partitions {
+        let leader = fixture.node(fixture.leader(*partition).unwrap());
+        let replication = leader.replication().unwrap();
+        assert_eq!(replication.active_producers(*partition).await, Ok(vec![]));
+    }
+    writer.write(&fixture, "never committed").await;
+    recover_with_older(&mut fixture, n, "/data/raft", &older).await;
+    fixture.assert_committed(&[]).await;
 }

@@ -1,7 +1,7 @@
 //! Transactional batches and markers, and the last stable offset.
 
 use rivven_core_types::transaction::{
-    IsolationLevel, LogPoint, Marker, Protocol, TransactionError, TransactionNumber,
+    Inquiry, IsolationLevel, LogPoint, Marker, Protocol, TransactionError, TransactionNumber,
 };
 use rivven_core_types::{Durability, LogConfig, Offset, RecordBatch, ReplicaLog, UnixMillis};
 
@@ -40,6 +40,28 @@ impl Node {
     fn mark(&mut self, marker: Marker) -> u64 {
         let (batch, confirmed) = (marker.to_batch(UnixMillis(0)).unwrap(), None);
         self.produce_kind(&batch, WriteKind::Marker { marker, confirmed })
+    }
+
+    /// Writes a marker that the coordinator has confirmed for its producer's open transaction.
+    fn confirm(&mut self, marker: Marker) -> u64 {
+        let confirmed = self.core.open_transaction(marker.producer.id);
+        assert!(confirmed.is_some());
+        let batch = marker.to_batch(UnixMillis(0)).unwrap();
+        self.produce_kind(&batch, WriteKind::Marker { marker, confirmed })
+    }
+
+    /// Makes the table evict every producer without an open transaction.
+    fn evict_producers(&mut self) {
+        for other in 100..200 {
+            self.produce(&idempotent(other, 0), Acks::None);
+        }
+    }
+
+    fn reports_forgotten_marker(&self, who: Producer) -> bool {
+        let open = self.core.open_transaction(who.id).unwrap();
+        let inquiry = Inquiry::new(who, partition());
+        let located = self.core.locate(inquiry, open, &self.log).unwrap();
+        located.follows_forgotten_marker
     }
 
     /// `None` while the write waits.
@@ -180,9 +202,47 @@ fn truncating_a_marker_reopens_its_transaction() {
     b.produce(&plain("later"), Acks::All);
     replicate(&mut b, &mut [&mut a, &mut c]);
     assert_eq!((a.high_watermark(), a.stable()), (at(2), 0));
-    b.mark(commit(P.next_epoch(), 1));
+    b.confirm(commit(P.next_epoch(), 1));
     replicate(&mut b, &mut [&mut a, &mut c]);
     assert_eq!(a.stable(), 3);
+}
+
+/// The log may have lost an abort marker, and the commit may be that of the next V1 producer.
+#[test]
+fn a_new_leader_lets_no_commit_end_a_transaction_until_the_coordinator_has_confirmed_it() {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
+    a.write(P, 0, 1);
+    replicate(&mut a, &mut [&mut b, &mut c]);
+    b.apply(&led_by(&record(Durability::Fsync), 2, &[2, 3]));
+    for marker in [commit(P, 1), commit(P.next_epoch(), 2)] {
+        let id = b.mark(marker);
+        assert_eq!(b.result(id), Some(Err(CONCURRENT)));
+    }
+    assert!(b.core.open_transaction(P.id).is_some());
+    b.mark(abort(P.next_epoch(), 1));
+    assert_eq!(b.core.open_transaction(P.id), None);
+}
+
+#[test]
+fn a_leader_reports_a_transaction_that_may_follow_a_marker_which_it_has_forgotten() {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
+    let (forgotten, remembered, new) = (P, Q, producer(9, 0));
+    a.write(forgotten, 0, 1);
+    a.mark(commit(forgotten, 1));
+    a.evict_producers();
+    a.write(remembered, 0, 1);
+    a.mark(commit(remembered, 1));
+    a.write(forgotten, 1, 2);
+    a.write(remembered, 1, 2);
+    a.write(new, 0, 1);
+    for _ in 0..30 {
+        replicate(&mut a, &mut [&mut b, &mut c]);
+    }
+    b.apply(&led_by(&record(Durability::Fsync), 2, &[2, 3]));
+    let reports = [forgotten, remembered, new].map(|who| b.reports_forgotten_marker(who));
+    assert_eq!(reports, [true, false, false]);
+    // The first leader knows the transaction's number.
+    assert!(!a.reports_forgotten_marker(forgotten));
 }
 
 #[test]
@@ -206,15 +266,17 @@ fn a_new_leader_lets_no_v1_batch_join_a_transaction_until_the_coordinator_has_na
 
 #[test]
 fn a_confirmed_commit_that_the_log_has_already_ends_no_later_transaction() {
-    let mut a = alone();
-    a.write(P, 0, 1);
-    a.mark(commit(P, 1));
-    a.write(P, 1, 2);
-    let (marker, confirmed) = (commit(P, 1), a.core.open_transaction(P.id));
-    let batch = marker.to_batch(UnixMillis(0)).unwrap();
-    a.produce_kind(&batch, WriteKind::Marker { marker, confirmed });
-    assert_eq!(a.core.open_transaction(P.id), confirmed);
-    assert!(confirmed.is_some());
+    for is_forgotten in [false, true] {
+        let mut a = alone();
+        a.write(P, 0, 1);
+        a.mark(commit(P, 1));
+        if is_forgotten {
+            a.evict_producers();
+        }
+        a.write(P, 1, 2);
+        a.confirm(commit(P, 1));
+        assert!(a.core.open_transaction(P.id).is_some(), "{is_forgotten}");
+    }
 }
 
 #[test]
@@ -250,9 +312,7 @@ fn a_batch_that_an_abort_has_overtaken_is_refused() {
     let id = node.produce_kind(&late, verified);
     assert_eq!(node.result(id), Some(Err(CONCURRENT)));
     // The same if the table has forgotten the marker meanwhile.
-    for other in 100..200 {
-        node.produce(&idempotent(other, 0), Acks::None);
-    }
+    node.evict_producers();
     assert!(node.core.producers.position_of(P.id).is_none());
     let id = node.produce_kind(&late, verified);
     assert_eq!(node.result(id), Some(Err(CONCURRENT)));

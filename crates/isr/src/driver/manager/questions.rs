@@ -184,19 +184,19 @@ impl ReplicationManager {
     /// Asks the coordinator about an open transaction. Records its number, or writes its marker.
     async fn resolve(
         &self,
-        mut inquiry: Inquiry,
+        inquiry: Inquiry,
         transaction: OpenTransaction,
         deadline: MonoTime,
     ) -> Result<Resolution, ReplicationError> {
         let (partition, producer) = (inquiry.partition, transaction.producer);
-        let first_record = self.ask(partition, |reply| {
+        let located = self.ask(partition, |reply| {
             Command::Transaction(TransactionCommand::Locate {
-                partition,
-                offset: transaction.first_offset,
+                inquiry,
+                transaction,
                 reply,
             })
         });
-        inquiry.first_record = Some(first_record.await?);
+        let inquiry = located.await?;
         let left = deadline.since(self.inner.ports.clock.now());
         let resolution = within(left, self.authority()?.resolve(inquiry)).await?;
         match resolution {

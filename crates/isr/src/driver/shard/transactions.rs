@@ -32,14 +32,15 @@ pub(super) fn handle(replicas: &mut Replicas, writes: &mut Writes, command: Tran
             let _gone = reply.send(found.flatten());
         }
         TransactionCommand::Locate {
-            partition,
-            offset,
+            inquiry,
+            transaction,
             reply,
         } => {
-            let point = replicas.drive(partition, |core, log, _view, _now, _out| {
-                core.point_of(offset, log)
+            let located = replicas.drive(inquiry.partition, |core, log, _view, _now, _out| {
+                let located = core.locate(inquiry, transaction, log);
+                located.map_err(|error| ReplicationError::from_log(&error))
             });
-            let _gone = reply.send(point);
+            let _gone = reply.send(located.flatten());
         }
         TransactionCommand::Numbered {
             partition,
@@ -67,8 +68,7 @@ pub(super) fn may_block(replicas: &Replicas, command: &TransactionCommand) -> bo
             .iter()
             .any(|marker| produce::may_block(replicas, marker.partition)),
         TransactionCommand::Enlisted { partition, .. } => produce::may_block(replicas, *partition),
-        TransactionCommand::Find { .. }
-        | TransactionCommand::Locate { .. }
-        | TransactionCommand::Numbered { .. } => false,
+        TransactionCommand::Locate { .. } => true,
+        TransactionCommand::Find { .. } | TransactionCommand::Numbered { .. } => false,
     }
 }
