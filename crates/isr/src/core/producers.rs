@@ -473,7 +473,7 @@ impl ProducerTable {
         };
         let known = self.known();
         let without_state = || {
-            if knows_all && id > known.forgot {
+            if knows_all && !self.may_have_evicted(id) {
                 return fresh_if(0);
             }
             Ok(SequenceCheck::Fresh)
@@ -506,6 +506,11 @@ impl ProducerTable {
             Some(newest) => fresh_if(advance(newest.last, 1)),
             None => without_state(),
         }
+    }
+
+    /// Whether the producer may have been evicted or have expired at some time.
+    pub(crate) fn may_have_evicted(&self, id: ProducerId) -> bool {
+        id <= self.known().forgot
     }
 
     /// The sequence number that follows the producer's last batch.

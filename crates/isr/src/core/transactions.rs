@@ -15,8 +15,7 @@ use rivven_core_types::transaction::{
     TransactionNumber,
 };
 use rivven_core_types::{
-    BatchHeader, Durability, LeaderEpoch, LogError, MonoTime, Offset, ProducerId, RecordBatch,
-    ReplicaLog,
+    BatchHeader, Durability, LeaderEpoch, MonoTime, Offset, ProducerId, RecordBatch, ReplicaLog,
 };
 
 use super::leader::ack;
@@ -386,36 +385,29 @@ impl PartitionReplica {
         mut inquiry: Inquiry,
         transaction: OpenTransaction,
         log: &dyn ReplicaLog,
-    ) -> Result<Inquiry, LogError> {
+    ) -> Inquiry {
         inquiry.first_record = Some(self.point_of(transaction.first_offset, log));
-        inquiry.follows_forgotten_marker = self.follows_forgotten_marker(transaction, log)?;
-        Ok(inquiry)
+        inquiry.follows_forgotten_marker = self.follows_forgotten_marker(transaction, log);
+        inquiry
     }
 
     /// Whether `transaction` may follow one of the same epoch whose marker this replica has
-    /// forgotten. That happens when the marker is deleted, or its producer is evicted or expires.
-    fn follows_forgotten_marker(
-        &self,
-        transaction: OpenTransaction,
-        log: &dyn ReplicaLog,
-    ) -> Result<bool, LogError> {
+    /// forgotten. Sequence numbers cannot tell, because that one may have had no records here.
+    fn follows_forgotten_marker(&self, transaction: OpenTransaction, log: &dyn ReplicaLog) -> bool {
         let id = transaction.producer.id;
         let transactions = self.producers.transactions();
-        let is_numbered = transactions
-            .open_of(id)
-            .is_some_and(|it| it.number.is_some());
-        if is_numbered || transactions.last_marker(id).is_some() {
-            return Ok(false);
+        let open = transactions.open_of(id);
+        let is_numbered = open.is_some_and(|open| open.number.is_some());
+        let is_first_in_log = transaction.first_offset == Offset::ZERO;
+        // Compaction may have removed a later marker than the one that is known.
+        let last = transactions.last_marker(id);
+        let knows_last = last.is_some_and(|last| last.offset >= log.cleaned_to());
+        if is_numbered || is_first_in_log || knows_last {
+            return false;
         }
-        // Sequence numbers start at 0 in each epoch.
-        match log.read(transaction.first_offset, log.log_end(), 1) {
-            Ok(read) => {
-                let first = BatchHeader::parse(&read.bytes);
-                Ok(!first.is_ok_and(|first| first.base_sequence == 0))
-            }
-            Err(error) if error.is_shortage() => Err(error),
-            Err(_deleted_or_damaged) => Ok(true),
-        }
+        // The table may have been built from a log that had lost the marker already.
+        let has_removed_records = log.log_start().max(log.cleaned_to()) > Offset::ZERO;
+        has_removed_records || self.producers.may_have_evicted(id)
     }
 
     /// The leader epoch and offset of the record at `offset`. For a deleted record, the epoch may

@@ -60,7 +60,7 @@ impl Node {
     fn reports_forgotten_marker(&self, who: Producer) -> bool {
         let open = self.core.open_transaction(who.id).unwrap();
         let inquiry = Inquiry::new(who, partition());
-        let located = self.core.locate(inquiry, open, &self.log).unwrap();
+        let located = self.core.locate(inquiry, open, &self.log);
         located.follows_forgotten_marker
     }
 
@@ -226,13 +226,13 @@ fn a_new_leader_lets_no_commit_end_a_transaction_until_the_coordinator_has_confi
 #[test]
 fn a_leader_reports_a_transaction_that_may_follow_a_marker_which_it_has_forgotten() {
     let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
-    let (forgotten, remembered, new) = (P, Q, producer(9, 0));
-    a.write(forgotten, 0, 1);
+    let (forgotten, remembered, new) = (P, Q, producer(900, 0));
+    // This transaction has no records here, so the next one starts at sequence number 0.
     a.mark(commit(forgotten, 1));
     a.evict_producers();
     a.write(remembered, 0, 1);
     a.mark(commit(remembered, 1));
-    a.write(forgotten, 1, 2);
+    a.write(forgotten, 0, 2);
     a.write(remembered, 1, 2);
     a.write(new, 0, 1);
     for _ in 0..30 {
@@ -243,6 +243,19 @@ fn a_leader_reports_a_transaction_that_may_follow_a_marker_which_it_has_forgotte
     assert_eq!(reports, [true, false, false]);
     // The first leader knows the transaction's number.
     assert!(!a.reports_forgotten_marker(forgotten));
+}
+
+#[test]
+fn after_a_deletion_any_transaction_but_the_first_in_the_log_may_follow_a_forgotten_marker() {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
+    a.write(P, 0, 1);
+    a.write(Q, 0, 1);
+    replicate(&mut a, &mut [&mut b, &mut c]);
+    assert!(!b.reports_forgotten_marker(Q));
+    a.delete(Some(at(1)));
+    replicate(&mut a, &mut [&mut b, &mut c]);
+    assert!(!b.reports_forgotten_marker(P));
+    assert!(b.reports_forgotten_marker(Q));
 }
 
 #[test]

@@ -37,10 +37,9 @@ pub(super) fn handle(replicas: &mut Replicas, writes: &mut Writes, command: Tran
             reply,
         } => {
             let located = replicas.drive(inquiry.partition, |core, log, _view, _now, _out| {
-                let located = core.locate(inquiry, transaction, log);
-                located.map_err(|error| ReplicationError::from_log(&error))
+                core.locate(inquiry, transaction, log)
             });
-            let _gone = reply.send(located.flatten());
+            let _gone = reply.send(located);
         }
         TransactionCommand::Numbered {
             partition,
@@ -68,7 +67,8 @@ pub(super) fn may_block(replicas: &Replicas, command: &TransactionCommand) -> bo
             .iter()
             .any(|marker| produce::may_block(replicas, marker.partition)),
         TransactionCommand::Enlisted { partition, .. } => produce::may_block(replicas, *partition),
-        TransactionCommand::Locate { .. } => true,
-        TransactionCommand::Find { .. } | TransactionCommand::Numbered { .. } => false,
+        TransactionCommand::Find { .. }
+        | TransactionCommand::Locate { .. }
+        | TransactionCommand::Numbered { .. } => false,
     }
 }
