@@ -399,14 +399,15 @@ impl PartitionReplica {
         let open = transactions.open_of(id);
         let is_numbered = open.is_some_and(|open| open.number.is_some());
         let is_first_in_log = transaction.first_offset == Offset::ZERO;
-        // Compaction may have removed a later marker than the one that is known.
+        // Below the horizon, this replica or the leader that it has copied may have dropped markers.
+        let horizon = log.tombstone_horizon();
         let last = transactions.last_marker(id);
-        let knows_last = last.is_some_and(|last| last.offset >= log.cleaned_to());
+        let knows_last = last.is_some_and(|last| last.end() >= horizon);
         if is_numbered || is_first_in_log || knows_last {
             return false;
         }
         // The table may have been built from a log that had lost the marker already.
-        let has_removed_records = log.log_start().max(log.cleaned_to()) > Offset::ZERO;
+        let has_removed_records = log.log_start().max(horizon) > Offset::ZERO;
         has_removed_records || self.producers.may_have_evicted(id)
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rivven_core_types::aborted_transactions;
 use rivven_core_types::transaction::Outcome::{self, Abort, Commit};
-use rivven_core_types::transaction::{Marker, Producer, TransactionNumber};
+use rivven_core_types::transaction::{Inquiry, Marker, Producer, TransactionNumber};
 
 use super::*;
 
@@ -90,6 +90,32 @@ fn a_replica_that_missed_a_dropped_marker_neither_changes_the_outcome_nor_hangs(
         assert_eq!(producer.epoch, ProducerEpoch::new(3));
         assert_eq!(producer.last_marker, Some(TransactionNumber::new(2)));
     }
+}
+
+#[test]
+fn a_replica_that_has_copied_a_log_without_a_dropped_marker_reports_the_gap() {
+    // Above the ids that the third replica evicts.
+    const ID: i64 = 900;
+    let ([mut a, mut b, mut c], _) = with_absent_replica("a");
+    append(&mut a, &mut b, &marker(ID, 0, Commit));
+    for other in 100..200 {
+        let builder =
+            BatchBuilder::new(0).producer(ProducerId::new(other), ProducerEpoch::new(0), 0);
+        append(&mut a, &mut b, &keyed(builder, "a"));
+    }
+    clean(&mut a);
+    append(&mut a, &mut b, &records(ID, 1, "b"));
+    catch_up(&mut a, &mut c);
+    let transactions = c.core.producers.transactions();
+    assert!(transactions.last_marker(ProducerId::new(ID)).is_none());
+    assert_eq!((c.log.log_start(), c.log.cleaned_to()), (at(0), at(0)));
+    let open = c.core.open_transaction(ProducerId::new(ID)).unwrap();
+    let inquiry = Inquiry::new(open.producer, partition());
+    assert!(
+        c.core
+            .locate(inquiry, open, &c.log)
+            .follows_forgotten_marker
+    );
 }
 
 /// The third replica copies in small steps, while the others write, clean and take turns to lead.
