@@ -71,7 +71,9 @@ impl TransactionsState {
     pub(crate) fn may_report(&self, marker: Marker, inquiry: &Inquiry) -> bool {
         let id = inquiry.producer.id;
         let is_retired = |record: &ProducerRecord| {
-            record.producer.id != id || record.producer.epoch.get() == i16::MAX
+            let has_no_epoch = record.producer.id != id || record.producer.epoch.get() == i16::MAX;
+            // A timeout can use up the last epoch too, but then the producer may return.
+            has_no_epoch && record.previous.is_none()
         };
         let precedes_renewal =
             self.generation > 0 && self.by_producer_id(id).is_some_and(is_retired);

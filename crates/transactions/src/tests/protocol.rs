@@ -145,6 +145,12 @@ async fn a_commit_from_before_a_renewal_ends_no_transaction_that_follows_a_forgo
     // The end of the epochs is no renewal.
     assert_eq!(rig.init(None).await, Err(TransactionError::Concurrent));
     assert!(is_committed(true).await);
+    rig.add(p, 1).await.unwrap();
+    // sleep-ok: the clock is paused.
+    sleep(2 * TIMEOUT).await;
+    let state = rig.coordinator.state();
+    assert_eq!(state.get("t").unwrap().producer, p.next_epoch());
+    assert!(is_committed(true).await);
     rig.coordinator.renew(2).await.unwrap();
     assert!(!is_committed(true).await);
     assert!(is_committed(false).await);
