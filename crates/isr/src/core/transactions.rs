@@ -387,39 +387,45 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
     ) -> Inquiry {
         inquiry.first_record = Some(self.point_of(transaction.first_offset, log));
-        inquiry.follows_forgotten_marker = self.follows_forgotten_marker(transaction, log);
+        inquiry.follows_forgotten_marker =
+            self.follows_forgotten_marker(transaction.producer.id, log);
         inquiry
     }
 
-    /// Whether `transaction` may follow one of the same epoch whose marker this replica has
-    /// forgotten. Sequence numbers cannot tell, because that one may have had no records here.
-    fn follows_forgotten_marker(&self, transaction: OpenTransaction, log: &dyn ReplicaLog) -> bool {
-        let id = transaction.producer.id;
+    /// Whether some records of a producer's open transaction may follow a marker that this replica
+    /// does not know. Sequence numbers cannot tell, because a transaction may have no records here.
+    fn follows_forgotten_marker(&self, id: ProducerId, log: &dyn ReplicaLog) -> bool {
         let transactions = self.producers.transactions();
         let open = transactions.open_of(id);
-        let is_numbered = open.is_some_and(|open| open.number.is_some());
-        let is_first_in_log = transaction.first_offset == Offset::ZERO;
-        // Below the horizon, this replica or the leader that it has copied may have dropped markers.
-        let horizon = log.tombstone_horizon();
-        let last = transactions.last_marker(id);
-        let knows_last = last.is_some_and(|last| last.end() >= horizon);
-        if is_numbered || is_first_in_log || knows_last {
+        if open.is_some_and(|open| open.number.is_some()) {
             return false;
         }
-        // The table may have been built from a log that had lost the marker already.
-        let has_removed_records = log.log_start().max(horizon) > Offset::ZERO;
-        has_removed_records || self.producers.may_have_evicted(id)
+        let (known_from, epoch) = match transactions.last_marker(id) {
+            Some(last) => (last.offset, self.epoch_of(last.offset, log)),
+            None if self.producers.may_have_evicted(id) => return true,
+            None => (Offset::ZERO, LeaderEpoch::new(0)),
+        };
+        // Below the horizon, this replica or the leader that it has copied may have dropped markers.
+        let has_removed = known_from < log.log_start().max(log.tombstone_horizon());
+        // A log loses its tail only between leader epochs.
+        let end = self.producers.position_of(id).map(|(_, end)| end);
+        let has_one_epoch = log.epoch_end(epoch).is_some_and(|it| Some(it.end) >= end);
+        has_removed || !has_one_epoch
     }
 
-    /// The leader epoch and offset of the record at `offset`. For a deleted record, the epoch may
-    /// be a later one than it was written in.
+    /// The leader epoch and offset of the record at `offset`.
     pub(crate) fn point_of(&self, offset: Offset, log: &dyn ReplicaLog) -> LogPoint {
+        LogPoint::new(self.epoch_of(offset, log), offset)
+    }
+
+    /// For a deleted record, the epoch may be a later one than it was written in.
+    fn epoch_of(&self, offset: Offset, log: &dyn ReplicaLog) -> LeaderEpoch {
         let mut epoch = log.last_epoch().unwrap_or(self.state.leader_epoch);
         let before = |epoch: LeaderEpoch| log.epoch_end(LeaderEpoch::new(epoch.get() - 1));
         while let Some(earlier) = before(epoch).filter(|earlier| earlier.end > offset) {
             epoch = earlier.epoch;
         }
-        LogPoint::new(epoch, offset)
+        epoch
     }
 
     /// Records the number of a transaction, if it is still open.

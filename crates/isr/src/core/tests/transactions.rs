@@ -246,16 +246,44 @@ fn a_leader_reports_a_transaction_that_may_follow_a_marker_which_it_has_forgotte
 }
 
 #[test]
-fn after_a_deletion_any_transaction_but_the_first_in_the_log_may_follow_a_forgotten_marker() {
+fn a_deletion_leaves_only_the_markers_in_the_log_as_evidence() {
     let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
-    a.write(P, 0, 1);
-    a.write(Q, 0, 1);
+    let (deleted, kept, new) = (P, Q, producer(9, 0));
+    a.mark(commit(deleted, 1));
+    a.mark(commit(kept, 1));
+    for who in [deleted, kept, new] {
+        a.write(who, 0, 2);
+    }
     replicate(&mut a, &mut [&mut b, &mut c]);
-    assert!(!b.reports_forgotten_marker(Q));
+    let reports = |b: &Node| [deleted, kept, new].map(|who| b.reports_forgotten_marker(who));
+    assert_eq!(reports(&b), [false, false, false]);
     a.delete(Some(at(1)));
     replicate(&mut a, &mut [&mut b, &mut c]);
-    assert!(!b.reports_forgotten_marker(P));
-    assert!(b.reports_forgotten_marker(Q));
+    assert_eq!(reports(&b), [true, false, true]);
+}
+
+/// An unclean election or a restore may have removed a marker where the leader epoch changes.
+#[test]
+fn a_transaction_with_records_in_a_later_leader_epoch_may_follow_a_lost_marker() {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
+    let (before, across, after, new) = (P, Q, producer(9, 0), producer(10, 0));
+    for who in [before, across] {
+        a.mark(commit(who, 1));
+        a.write(who, 0, 2);
+    }
+    replicate(&mut a, &mut [&mut b, &mut c]);
+    let next = led_by(&record(Durability::Fsync), 2, &[2, 3]);
+    b.apply(&next);
+    c.apply(&next);
+    let open = b.core.open_transaction(across.id).unwrap();
+    b.core.learn_number(open, TransactionNumber::new(3));
+    b.write(across, 1, 3);
+    b.mark(commit(after, 1));
+    b.write(after, 0, 2);
+    b.write(new, 0, 1);
+    replicate(&mut b, &mut [&mut c]);
+    let reports = [before, across, after, new].map(|who| c.reports_forgotten_marker(who));
+    assert_eq!(reports, [false, true, false, true]);
 }
 
 #[test]
