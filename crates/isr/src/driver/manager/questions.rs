@@ -223,6 +223,11 @@ impl ReplicationManager {
                     }
                     result => result?,
                 }
+                // A restored coordinator has repeated a commit that the log has already. It may
+                // do so for as long as another partition is offline, and knows no later transaction.
+                if self.find_transaction(partition, producer.id).await? == Some(transaction) {
+                    return Ok(Resolution::Unknown);
+                }
             }
             _ => {}
         }

@@ -460,6 +460,25 @@ async fn a_transaction_whose_marker_follows_the_inquiry_is_no_orphan() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_transaction_after_the_commit_that_a_restored_coordinator_repeats_is_an_orphan() {
+    for is_by_operator in [false, true] {
+        let (cluster, coordinator) = start(Durability::Fsync).await;
+        cluster.write(1, P, 0).await.unwrap();
+        cluster.mark(1, commit(P, 1)).await.unwrap();
+        coordinator.enlisting.send_replace(Some(Ok(2)));
+        cluster.write(1, P, 1).await.unwrap();
+        coordinator.answers(Resolution::Decided(commit(P, 1)));
+        if is_by_operator {
+            let node = cluster.node(1);
+            let ended = node.abort_transaction(cluster.partition, P, WAIT).await;
+            assert_eq!(ended, Ok(Outcome::Abort));
+        }
+        until("it is aborted", || cluster.markers(1).len() > 1).await;
+        assert_eq!(cluster.markers(1), [commit(P, 1), abort(P.next_epoch(), 0)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_operators_abort_follows_the_coordinators_decision() {
     let fenced = abort(P.next_epoch(), 1);
     for (answer, marker) in [
