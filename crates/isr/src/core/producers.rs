@@ -45,6 +45,8 @@ const EVICTED_UP_TO: u8 = 2;
 const WITH_TRANSACTIONS: u8 = 3;
 /// A first byte which says that the leader epoch of a promotion comes next, followed by all the rest.
 const CLEARED_FOR: u8 = 4;
+/// A first byte which says that the end of the last lost offsets comes next, followed by all the rest.
+const LOST_TO: u8 = 5;
 
 /// The number of producers for which [`PartitionReplica::active_producers`] reads a timestamp.
 const MAX_DATED_PRODUCERS: usize = 100;
@@ -197,6 +199,8 @@ struct Entries {
     /// usually has a greater one and is known not to have been evicted. It is [`NO_PRODUCER`] if
     /// none was, because an `Option` would cost every idle partition 8 bytes.
     forgot: ProducerId,
+    /// The end of the last offsets that a salvage has given up. They may have had markers.
+    lost_to: Offset,
     /// The time of the last expiry check, and the log end at that time.
     looked: Option<(MonoTime, Offset)>,
     /// `None` until the first transactional batch or marker.
@@ -207,6 +211,7 @@ static EMPTY: Entries = Entries {
     producers: SortedDeque::new(),
     by_age: SortedDeque::new(),
     forgot: NO_PRODUCER,
+    lost_to: Offset::ZERO,
     looked: None,
     transactions: None,
 };
@@ -341,6 +346,10 @@ impl ProducerTable {
     /// docs/internals/formats.md.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
+        if self.lost_to() > Offset::ZERO {
+            out.push(LOST_TO);
+            out.extend(self.lost_to().get().to_be_bytes());
+        }
         if self.cleared_for != NEVER_CLEARED {
             out.push(CLEARED_FOR);
             out.extend(self.cleared_for.get().to_be_bytes());
@@ -379,6 +388,10 @@ impl ProducerTable {
     fn decode_with(max: usize, mut bytes: &[u8], have_ended: bool) -> Option<Self> {
         let mut table = EMPTY.clone();
         let mut cleared_for = NEVER_CLEARED;
+        if let [LOST_TO, rest @ ..] = bytes {
+            bytes = rest;
+            table.lost_to = Offset::new(i64::from_be_bytes(take(&mut bytes)?)).ok()?;
+        }
         if let [CLEARED_FOR, rest @ ..] = bytes {
             bytes = rest;
             cleared_for = LeaderEpoch::new(i32::from_be_bytes(take(&mut bytes)?));
@@ -427,7 +440,8 @@ impl ProducerTable {
             table.by_age.insert(end, id);
         }
         table.keep_within(max);
-        let knows_any = table.forgot != NO_PRODUCER || table.producers.len() > 0;
+        let has_forgotten = table.forgot != NO_PRODUCER || table.lost_to > Offset::ZERO;
+        let knows_any = has_forgotten || table.producers.len() > 0;
         let known = knows_any.then(|| Box::new(table));
         Some(Self {
             cleared_for,
@@ -513,6 +527,11 @@ impl ProducerTable {
         id <= self.known().forgot
     }
 
+    /// The offset below which the log may have lost batches that this table has never seen.
+    pub(crate) fn lost_to(&self) -> Offset {
+        self.known().lost_to
+    }
+
     /// The sequence number that follows the producer's last batch.
     pub(crate) fn next_sequence(&self, id: ProducerId) -> i32 {
         let newest = self.known().producers.get(&id).and_then(|p| p.newest());
@@ -546,6 +565,10 @@ impl ProducerTable {
     }
 
     fn record(&mut self, header: &BatchHeader, base: Offset) {
+        if header.is_lost() {
+            let known = self.known.get_or_insert_with(|| Box::new(EMPTY.clone()));
+            known.lost_to = header.end_offset().unwrap_or(Offset::MAX);
+        }
         let Some((id, epoch, first)) = header.producer().filter(|_| !header.is_control()) else {
             return;
         };

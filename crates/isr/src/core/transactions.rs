@@ -406,11 +406,12 @@ impl PartitionReplica {
             None => (Offset::ZERO, LeaderEpoch::new(0)),
         };
         // Below the horizon, this replica or the leader that it has copied may have dropped markers.
-        let has_removed = known_from < log.log_start().max(log.tombstone_horizon());
+        let removed_to = log.log_start().max(log.tombstone_horizon());
+        let has_hole = known_from < removed_to.max(self.producers.lost_to());
         // A log loses its tail only between leader epochs.
         let end = self.producers.position_of(id).map(|(_, end)| end);
         let has_one_epoch = log.epoch_end(epoch).is_some_and(|it| Some(it.end) >= end);
-        has_removed || !has_one_epoch
+        has_hole || !has_one_epoch
     }
 
     /// The leader epoch and offset of the record at `offset`.

@@ -1,7 +1,9 @@
 //! Transactional batches and markers, and the last stable offset.
 
+mod forgotten_markers;
+
 use rivven_core_types::transaction::{
-    Inquiry, IsolationLevel, LogPoint, Marker, Protocol, TransactionError, TransactionNumber,
+    IsolationLevel, LogPoint, Marker, Protocol, TransactionError, TransactionNumber,
 };
 use rivven_core_types::{Durability, LogConfig, Offset, RecordBatch, ReplicaLog, UnixMillis};
 
@@ -55,13 +57,6 @@ impl Node {
         for other in 100..200 {
             self.produce(&idempotent(other, 0), Acks::None);
         }
-    }
-
-    fn reports_forgotten_marker(&self, who: Producer) -> bool {
-        let open = self.core.open_transaction(who.id).unwrap();
-        let inquiry = Inquiry::new(who, partition());
-        let located = self.core.locate(inquiry, open, &self.log);
-        located.follows_forgotten_marker
     }
 
     /// `None` while the write waits.
@@ -221,69 +216,6 @@ fn a_new_leader_lets_no_commit_end_a_transaction_until_the_coordinator_has_confi
     assert!(b.core.open_transaction(P.id).is_some());
     b.mark(abort(P.next_epoch(), 1));
     assert_eq!(b.core.open_transaction(P.id), None);
-}
-
-#[test]
-fn a_leader_reports_a_transaction_that_may_follow_a_marker_which_it_has_forgotten() {
-    let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
-    let (forgotten, remembered, new) = (P, Q, producer(900, 0));
-    // This transaction has no records here, so the next one starts at sequence number 0.
-    a.mark(commit(forgotten, 1));
-    a.evict_producers();
-    a.write(remembered, 0, 1);
-    a.mark(commit(remembered, 1));
-    a.write(forgotten, 0, 2);
-    a.write(remembered, 1, 2);
-    a.write(new, 0, 1);
-    for _ in 0..30 {
-        replicate(&mut a, &mut [&mut b, &mut c]);
-    }
-    b.apply(&led_by(&record(Durability::Fsync), 2, &[2, 3]));
-    let reports = [forgotten, remembered, new].map(|who| b.reports_forgotten_marker(who));
-    assert_eq!(reports, [true, false, false]);
-    // The first leader knows the transaction's number.
-    assert!(!a.reports_forgotten_marker(forgotten));
-}
-
-#[test]
-fn a_deletion_leaves_only_the_markers_in_the_log_as_evidence() {
-    let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
-    let (deleted, kept, new) = (P, Q, producer(9, 0));
-    a.mark(commit(deleted, 1));
-    a.mark(commit(kept, 1));
-    for who in [deleted, kept, new] {
-        a.write(who, 0, 2);
-    }
-    replicate(&mut a, &mut [&mut b, &mut c]);
-    let reports = |b: &Node| [deleted, kept, new].map(|who| b.reports_forgotten_marker(who));
-    assert_eq!(reports(&b), [false, false, false]);
-    a.delete(Some(at(1)));
-    replicate(&mut a, &mut [&mut b, &mut c]);
-    assert_eq!(reports(&b), [true, false, true]);
-}
-
-/// An unclean election or a restore may have removed a marker where the leader epoch changes.
-#[test]
-fn a_transaction_with_records_in_a_later_leader_epoch_may_follow_a_lost_marker() {
-    let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
-    let (before, across, after, new) = (P, Q, producer(9, 0), producer(10, 0));
-    for who in [before, across] {
-        a.mark(commit(who, 1));
-        a.write(who, 0, 2);
-    }
-    replicate(&mut a, &mut [&mut b, &mut c]);
-    let next = led_by(&record(Durability::Fsync), 2, &[2, 3]);
-    b.apply(&next);
-    c.apply(&next);
-    let open = b.core.open_transaction(across.id).unwrap();
-    b.core.learn_number(open, TransactionNumber::new(3));
-    b.write(across, 1, 3);
-    b.mark(commit(after, 1));
-    b.write(after, 0, 2);
-    b.write(new, 0, 1);
-    replicate(&mut b, &mut [&mut c]);
-    let reports = [before, across, after, new].map(|who| c.reports_forgotten_marker(who));
-    assert_eq!(reports, [false, true, false, true]);
 }
 
 #[test]
