@@ -14,6 +14,8 @@ use crate::limits::MAX_LARGE_BATCH_BYTES;
 
 /// The producer epoch of a [`RecordBatch::lost`] gap. Clients ignore it in a batch without a producer.
 const LOST_EPOCH: i16 = -2;
+/// That of a [`RecordBatch::salvaged`] gap.
+const SALVAGED_EPOCH: i16 = -3;
 
 impl BatchHeader {
     /// Whether the batch has a record at each of its offsets, as a producer's batch must.
@@ -34,6 +36,11 @@ impl BatchHeader {
     /// Whether the batch is from [`RecordBatch::lost`].
     pub const fn is_lost(&self) -> bool {
         self.is_gap() && self.producer_epoch == LOST_EPOCH
+    }
+
+    /// Whether the batch is from [`RecordBatch::salvaged`].
+    pub const fn is_salvaged(&self) -> bool {
+        self.is_gap() && self.producer_epoch == SALVAGED_EPOCH
     }
 
     /// The header of a gap with the offsets and the leader epoch of this batch.
@@ -81,6 +88,16 @@ impl RecordBatch {
     pub fn lost(base: Offset, end: Offset) -> Option<Self> {
         let header = BatchHeader {
             producer_epoch: LOST_EPOCH,
+            ..Self::gap(base, end)?.header
+        };
+        Some(Self::assemble(header, &[]))
+    }
+
+    /// Like [`Self::gap`], for offsets that a salvage has given up. They may have had whole transactions, but
+    /// not the marker of a record that remains.
+    pub fn salvaged(base: Offset, end: Offset) -> Option<Self> {
+        let header = BatchHeader {
+            producer_epoch: SALVAGED_EPOCH,
             ..Self::gap(base, end)?.header
         };
         Some(Self::assemble(header, &[]))

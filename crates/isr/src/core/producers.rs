@@ -45,8 +45,8 @@ const EVICTED_UP_TO: u8 = 2;
 const WITH_TRANSACTIONS: u8 = 3;
 /// A first byte which says that the leader epoch of a promotion comes next, followed by all the rest.
 const CLEARED_FOR: u8 = 4;
-/// A first byte which says that the end of the last lost offsets comes next, followed by all the rest.
-const LOST_TO: u8 = 5;
+/// A first byte which says that the end of the last salvaged gap comes next, followed by all the rest.
+const SALVAGED_TO: u8 = 5;
 
 /// The number of producers for which [`PartitionReplica::active_producers`] reads a timestamp.
 const MAX_DATED_PRODUCERS: usize = 100;
@@ -199,8 +199,6 @@ struct Entries {
     /// usually has a greater one and is known not to have been evicted. It is [`NO_PRODUCER`] if
     /// none was, because an `Option` would cost every idle partition 8 bytes.
     forgot: ProducerId,
-    /// The end of the last offsets that a salvage has given up. They may have had markers.
-    lost_to: Offset,
     /// The time of the last expiry check, and the log end at that time.
     looked: Option<(MonoTime, Offset)>,
     /// `None` until the first transactional batch or marker.
@@ -211,7 +209,6 @@ static EMPTY: Entries = Entries {
     producers: SortedDeque::new(),
     by_age: SortedDeque::new(),
     forgot: NO_PRODUCER,
-    lost_to: Offset::ZERO,
     looked: None,
     transactions: None,
 };
@@ -346,9 +343,10 @@ impl ProducerTable {
     /// docs/internals/formats.md.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        if self.lost_to() > Offset::ZERO {
-            out.push(LOST_TO);
-            out.extend(self.lost_to().get().to_be_bytes());
+        let salvaged_to = self.transactions().salvaged_to;
+        if salvaged_to > Offset::ZERO {
+            out.push(SALVAGED_TO);
+            out.extend(salvaged_to.get().to_be_bytes());
         }
         if self.cleared_for != NEVER_CLEARED {
             out.push(CLEARED_FOR);
@@ -388,9 +386,10 @@ impl ProducerTable {
     fn decode_with(max: usize, mut bytes: &[u8], have_ended: bool) -> Option<Self> {
         let mut table = EMPTY.clone();
         let mut cleared_for = NEVER_CLEARED;
-        if let [LOST_TO, rest @ ..] = bytes {
+        let mut salvaged_to = Offset::ZERO;
+        if let [SALVAGED_TO, rest @ ..] = bytes {
             bytes = rest;
-            table.lost_to = Offset::new(i64::from_be_bytes(take(&mut bytes)?)).ok()?;
+            salvaged_to = Offset::new(i64::from_be_bytes(take(&mut bytes)?)).ok()?;
         }
         if let [CLEARED_FOR, rest @ ..] = bytes {
             bytes = rest;
@@ -399,6 +398,7 @@ impl ProducerTable {
         if let [WITH_TRANSACTIONS, rest @ ..] = bytes {
             bytes = rest;
             *table.transactions_mut() = Transactions::decode(&mut bytes)?;
+            table.transactions_mut().salvaged_to = salvaged_to;
             if have_ended {
                 table.transactions_mut().close_all();
             }
@@ -440,7 +440,7 @@ impl ProducerTable {
             table.by_age.insert(end, id);
         }
         table.keep_within(max);
-        let has_forgotten = table.forgot != NO_PRODUCER || table.lost_to > Offset::ZERO;
+        let has_forgotten = table.forgot != NO_PRODUCER || salvaged_to > Offset::ZERO;
         let knows_any = has_forgotten || table.producers.len() > 0;
         let known = knows_any.then(|| Box::new(table));
         Some(Self {
@@ -527,11 +527,6 @@ impl ProducerTable {
         id <= self.known().forgot
     }
 
-    /// The offset below which the log may have lost batches that this table has never seen.
-    pub(crate) fn lost_to(&self) -> Offset {
-        self.known().lost_to
-    }
-
     /// The sequence number that follows the producer's last batch.
     pub(crate) fn next_sequence(&self, id: ProducerId) -> i32 {
         let newest = self.known().producers.get(&id).and_then(|p| p.newest());
@@ -565,9 +560,9 @@ impl ProducerTable {
     }
 
     fn record(&mut self, header: &BatchHeader, base: Offset) {
-        if header.is_lost() {
+        if header.is_salvaged() {
             let known = self.known.get_or_insert_with(|| Box::new(EMPTY.clone()));
-            known.lost_to = header.end_offset().unwrap_or(Offset::MAX);
+            known.transactions_mut().salvaged_to = header.end_offset().unwrap_or(Offset::MAX);
         }
         let Some((id, epoch, first)) = header.producer().filter(|_| !header.is_control()) else {
             return;

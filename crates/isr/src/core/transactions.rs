@@ -407,7 +407,7 @@ impl PartitionReplica {
         };
         // Below the horizon, this replica or the leader that it has copied may have dropped markers.
         let removed_to = log.log_start().max(log.tombstone_horizon());
-        let has_hole = known_from < removed_to.max(self.producers.lost_to());
+        let has_hole = known_from < removed_to.max(transactions.salvaged_to);
         // A log loses its tail only between leader epochs.
         let end = self.producers.position_of(id).map(|(_, end)| end);
         let has_one_epoch = log.epoch_end(epoch).is_some_and(|it| Some(it.end) >= end);

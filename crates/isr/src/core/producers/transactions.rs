@@ -59,6 +59,8 @@ pub(crate) struct Transactions {
     pub(crate) end: Offset,
     /// The offset after the last marker whose producer was evicted.
     pub(crate) forgotten_to: Offset,
+    /// The end of the last offsets that a salvage has given up. They may have had markers.
+    pub(crate) salvaged_to: Offset,
 }
 
 pub(super) static NONE: Transactions = Transactions {
@@ -68,6 +70,7 @@ pub(super) static NONE: Transactions = Transactions {
     ending: VecDeque::new(),
     end: Offset::ZERO,
     forgotten_to: Offset::ZERO,
+    salvaged_to: Offset::ZERO,
 };
 
 impl Transactions {
@@ -119,7 +122,8 @@ impl Transactions {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.open.len() + self.markers.len() + self.ending.len() == 0
+        let entries = self.open.len() + self.markers.len() + self.ending.len();
+        entries == 0 && self.salvaged_to == Offset::ZERO
     }
 
     /// Opens a transaction at `first`, unless the producer has one.

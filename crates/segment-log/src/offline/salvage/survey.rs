@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use rivven_core_types::{
-    BatchHeader, HEADER_BYTES, LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vfs,
+    BatchHeader, LeaderEpoch, LogError, Offset, OpenMode, PartitionId, RecordBatch, Vfs,
 };
 
 use super::Damage;
@@ -281,22 +281,11 @@ impl Scan {
         while !offsets.is_empty() {
             let (epoch, epoch_end) = self.epoch_at(offsets.start)?;
             let end = offsets.end.min(epoch_end);
-            let count = i32::try_from(end.since(offsets.start)).unwrap_or(i32::MAX);
-            // No attributes; the last offset delta; -1 for the timestamps and the producer; no records.
-            let covered = [
-                [0; 2].as_slice(),
-                &(count - 1).to_be_bytes(),
-                &[0xff; 30],
-                &[0; 4],
-            ]
-            .concat();
-            bytes.extend(prefix(offsets.start, HEADER_BYTES, epoch));
-            bytes.extend(crc32c::crc32c(&covered).to_be_bytes());
-            bytes.extend(covered);
-            offsets.start = offsets
-                .start
-                .checked_add(count.unsigned_abs().into())
-                .unwrap_or(end);
+            let gap = RecordBatch::salvaged(offsets.start, end);
+            let gap = gap.ok_or_else(|| corrupt(offsets.start, "its leader epoch is empty"))?;
+            let gap_end = gap.header().end_offset().unwrap_or(end);
+            bytes.extend_from_slice(gap.restamped(offsets.start, epoch).bytes());
+            offsets.start = gap_end;
         }
         Ok(bytes)
     }

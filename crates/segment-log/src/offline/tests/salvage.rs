@@ -26,7 +26,7 @@ fn salvage(vfs: &MemVfs) -> Vec<i64> {
 /// The batches with records.
 fn batches(vfs: &MemVfs) -> Vec<RecordBatch> {
     let mut all = split_stored_batches(everything(&open(vfs).0).into()).unwrap();
-    all.retain(|batch| !batch.header().is_gap());
+    all.retain(|batch| !batch.header().is_salvaged());
     all
 }
 

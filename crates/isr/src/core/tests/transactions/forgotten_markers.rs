@@ -57,7 +57,7 @@ fn a_marker_before_salvaged_offsets_is_no_evidence_even_after_a_restart() {
     let mut node = alone();
     let (before, after, new) = (P, Q, producer(9, 0));
     node.mark(commit(before, 1));
-    let lost = RecordBatch::lost(at(1), at(3)).unwrap();
+    let lost = RecordBatch::salvaged(at(1), at(3)).unwrap();
     let epoch = node.core.record().leader_epoch;
     node.log.append_as_leader(epoch, &lost).unwrap();
     node.core.producers.record_batch(&lost, at(1));
