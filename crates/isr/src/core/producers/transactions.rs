@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use rivven_core_types::transaction::{Marker, Producer, Protocol, TransactionNumber};
 use rivven_core_types::{MonoTime, Offset, ProducerEpoch, ProducerId};
 
-use super::take;
+use super::encoding::take;
 use crate::core::sorted_deque::SortedDeque;
 
 /// A transaction that has records in the log and no marker.

@@ -1,5 +1,6 @@
 //! Sequence checks, eviction and checkpoints of the producer table.
 
+use crate::core::producers::encoding::EVICTED_UNKNOWN;
 use crate::core::producers::*;
 use rivven_core_types::{BatchBuilder, RecordBatch};
 

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 use rivven_core_types::UnixMillis;
 
+use crate::core::producers::encoding::EVICTED_UP_TO;
 use crate::core::producers::*;
 use crate::core::test_batches::{abort, commit, data, producer};
 
