@@ -149,6 +149,10 @@ impl<T> Core<T> {
         {
             return self.answer(view, &record.id, op, Ok(Reply::Open(number)), caller);
         }
+        if would_resemble_renewal(view.state, &op) {
+            let refusal = Err(TransactionError::Concurrent);
+            return self.replies.push((caller, refusal));
+        }
         if let Op::Act { id, .. } = &op {
             self.complete_with_request(id);
         }
@@ -262,6 +266,25 @@ impl<T> Core<T> {
         let times = [due, self.barrier_at, self.expire_at];
         times.into_iter().flatten().min()
     }
+}
+
+/// Whether `op` is an abort that would use up the last epoch while a V1 commit of that epoch awaits
+/// its markers. [`TransactionsState::may_report`] would then withhold that commit.
+fn would_resemble_renewal(state: &TransactionsState, op: &Op) -> bool {
+    let fenced = match op {
+        Op::Abort(id) => state.get(id.as_str()).filter(|it| it.open.is_some()),
+        Op::Resolve(inquiry) | Op::ResolveFrom(inquiry, _) if inquiry.abort => {
+            let record = state.by_producer_id(inquiry.producer.id);
+            record.filter(|record| record.producer == inquiry.producer)
+        }
+        _ => None,
+    };
+    fenced.is_some_and(|record| {
+        let mut markers = record.decided.iter().map(|decided| decided.marker);
+        record.producer.next_epoch().epoch.get() == i16::MAX
+            && markers.any(|it| it.outcome.is_commit() && it.producer == record.producer)
+            && state.generation() > 0
+    })
 }
 
 /// An upper bound of an operation's encoded size.

@@ -296,7 +296,16 @@ impl Run {
                 }
             }
             Request::OperatorAbort => {
-                assert_eq!(coordinator.abort(&name).await, Ok(model.open.is_some()));
+                let aborted = coordinator.abort(&name).await;
+                if aborted == Err(Concurrent) {
+                    // The last epoch is not used up while one of its commits is pending.
+                    let state = coordinator.state();
+                    let record = state.get(name.as_str()).unwrap();
+                    assert_eq!(record.producer.epoch.get(), 32_766);
+                    assert!(record.decided.iter().any(|d| d.marker.outcome == Commit));
+                    return;
+                }
+                assert_eq!(aborted, Ok(model.open.is_some()));
                 if model.open.is_some() {
                     model.fence(false);
                 }

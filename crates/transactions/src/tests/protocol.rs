@@ -146,6 +146,10 @@ async fn a_commit_from_before_a_renewal_ends_no_transaction_that_follows_a_forgo
     assert_eq!(rig.init(None).await, Err(TransactionError::Concurrent));
     assert!(is_committed(true).await);
     rig.add(p, 1).await.unwrap();
+    let refusal = Some(TransactionError::Concurrent);
+    assert_eq!(rig.coordinator.abort(&rig.id).await.err(), refusal);
+    let aborting = Inquiry::new(p, partition(1)).aborting();
+    assert_eq!(rig.coordinator.resolve(aborting).await.err(), refusal);
     // sleep-ok: the clock is paused.
     sleep(2 * TIMEOUT).await;
     let state = rig.coordinator.state();
