@@ -288,6 +288,10 @@ impl Cleaning {
 
     /// Whether a replica needs this header to rebuild the state of a live producer.
     fn keeps_header(&self, header: &BatchHeader) -> bool {
+        // These say that markers may be missing, which an ordinary gap does not.
+        if header.is_salvaged() || header.is_lost() {
+            return true;
+        }
         let Some((id, ..)) = header.producer().filter(|_| !header.is_control()) else {
             return false;
         };

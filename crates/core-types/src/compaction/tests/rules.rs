@@ -119,6 +119,21 @@ fn superseded_records_go_and_removed_batches_become_one_gap() {
 }
 
 #[test]
+fn salvaged_and_lost_offsets_do_not_become_ordinary_gaps() {
+    for hole in [RecordBatch::salvaged, RecordBatch::lost] {
+        let hole = hole(o(1), o(3)).unwrap();
+        let hole = hole.restamped(o(1), LeaderEpoch::new(0));
+        let mut log = Log::of("a");
+        log.batches.push(hole.clone());
+        log.push(BatchBuilder::new(0), "a");
+        log.push(BatchBuilder::new(0), "a");
+        log.clean(&log.request(0));
+        assert_eq!(log.text(), ". .. . a");
+        assert_eq!(log.batches[1].bytes(), hole.bytes());
+    }
+}
+
+#[test]
 fn a_gap_has_one_epoch_and_fits_its_header() {
     let gap = |base: i64, last_offset_delta, leader_epoch| {
         RecordBatch::empty(&BatchHeader {
