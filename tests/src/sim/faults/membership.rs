@@ -84,8 +84,7 @@ impl MembershipChanger {
             self.stop_draining(&name).await;
             return;
         }
-        // With a restored voter as well, two of three would have lost their Raft logs.
-        while self.ctx.node_with_lost_data().is_some_and(|lost| lost != n) {
+        while !self.may_stop_for_good(n) {
             if self.is_over() {
                 return self.stop_draining(&name).await;
             }
@@ -115,6 +114,21 @@ impl MembershipChanger {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         }
+    }
+
+    /// Whether the cluster can do without node `n` now.
+    fn may_stop_for_good(&self, n: usize) -> bool {
+        let Some(lost) = self.ctx.node_with_lost_data() else {
+            return true;
+        };
+        // With another restored voter, two of three would have lost their Raft logs.
+        if lost != n {
+            return false;
+        }
+        // The other nodes may have been restored too, and then they wait for this one.
+        let running = self.ctx.running();
+        let mut others = running.iter().filter(|node| node.number != n);
+        others.any(|node| node.coordinator.health().is_active)
     }
 
     /// Returns whether the node was drained in time.
