@@ -7,7 +7,7 @@ use super::sim::{SEEDS, run};
 use super::{compaction, rules};
 
 /// The bugs that this simulation finds. The whole-node simulation finds two more.
-const FINDS: [&str; 14] = [
+const FINDS: [&str; 12] = [
     "isr.acks-one-record-early",
     "isr.commits-under-min-isr",
     "isr.counts-what-is-not-synced",
@@ -15,10 +15,8 @@ const FINDS: [&str; 14] = [
     "isr.equal-epoch-settles-a-proposal",
     "isr.expands-by-message-lag",
     "isr.joiner-does-not-count",
-    "isr.joins-without-the-epochs-records",
     "isr.new-leader-takes-all-for-in-sync",
     "isr.proposed-shrink-counts",
-    "isr.refused-proposal-is-forgotten",
     "isr.remembers-producers-of-a-cut-log",
     "isr.truncate-to-high-watermark",
     "isr.visible-end-goes-back",
@@ -30,7 +28,8 @@ fn the_same_faults_find_every_planted_bug() {
     assert_found(&FINDS, 0..SEEDS, run);
 }
 
-/// Bugs that another rule masks in the simulations, each with a scenario that exposes it.
+/// Bugs that the simulations miss, each with a scenario that exposes it. Two concern a joining replica.
+/// Another rule masks the others:
 ///
 /// - An absent replica: this simulation compacts no log.
 /// - A restarted leader: a node receives its partitions only after it has registered again, and a
@@ -40,11 +39,19 @@ fn the_same_faults_find_every_planted_bug() {
 ///   diverge, and the leader reports divergence before it counts any progress.
 #[test]
 #[ignore = "runs in cargo xtask soak planted"]
-fn scenarios_find_the_planted_bugs_that_another_rule_covers() {
-    let scenarios: [(&str, fn()); 3] = [
+fn scenarios_find_the_planted_bugs_that_the_simulations_miss() {
+    let scenarios: [(&str, fn()); 5] = [
         (
             "isr.absent-replica-keeps-its-log",
             compaction::a_replica_that_missed_a_dropped_tombstone_copies_the_log_again,
+        ),
+        (
+            "isr.joins-without-the-epochs-records",
+            rules::kafka_7286_a_replica_joins_only_once_it_has_reached_the_leaders_epoch,
+        ),
+        (
+            "isr.refused-proposal-is-forgotten",
+            rules::a_refused_joiner_counts_until_the_partition_epoch_has_moved,
         ),
         (
             "isr.leads-an-epoch-twice",

@@ -182,7 +182,7 @@ fn an_expansion_that_the_controller_applied_counts_before_its_answer_arrives() {
 }
 
 #[test]
-fn a_refused_joiner_counts_until_the_partition_epoch_has_moved() {
+pub(super) fn a_refused_joiner_counts_until_the_partition_epoch_has_moved() {
     // A copy of the proposal may be in flight, and be accepted once the replica is eligible again.
     let ([mut a, mut b, mut c], small) = joining();
     sync(&mut a, &mut c);
@@ -361,6 +361,27 @@ fn fsync_an_unflushed_tail_never_commits_so_its_loss_is_harmless() {
     let mut b = b.crash(Offset::ZERO);
     b.apply(&led_by(&record(Durability::Fsync), 2, &[2, 3]));
     assert_eq!(b.end(), at(1), "nothing that was acknowledged is gone");
+}
+
+#[test]
+pub(super) fn kafka_7286_a_replica_joins_only_once_it_has_reached_the_leaders_epoch() {
+    let ([mut a, mut b, mut c], small) = joining();
+    let _id = a.produce(&plain("x"), Acks::All);
+    a.flush();
+    sync(&mut a, &mut b);
+    b.flush();
+    let next = led_by(&small, 2, &[1, 2]);
+    b.apply(&next);
+    c.apply(&next);
+    // The former leader may have committed the record above this high watermark.
+    assert_eq!(
+        (b.high_watermark(), b.end(), c.end()),
+        (at(2), at(3), at(2))
+    );
+    sync(&mut b, &mut c);
+    assert!(b.proposals().is_empty());
+    sync(&mut b, &mut c);
+    assert_eq!(b.proposals().len(), 1);
 }
 
 #[test]
