@@ -236,8 +236,9 @@ impl Operator {
                 break offset;
             }
         };
-        for _ in 0..ATTEMPTS {
-            self.delete_records(log, stray / 2).await;
+        // As the manual advises, because a deletion that has failed may take effect later.
+        while self.delete_records(log, stray / 2).await.is_none() {
+            pause(&mut self.rng, 200).await;
         }
         let plan = loop {
             if let Some(plan) = self
