@@ -284,6 +284,9 @@ impl TransactionService {
         if self.may_track_starts() && !coordinator.state().tracks_starts() {
             coordinator.track_starts().await?;
         }
+        if inner.cluster.current().level() >= MetadataLevel::SIXTEENTH {
+            coordinator.keep_anchors();
+        }
         coordinator.set_max_state_bytes(inner.state.room_of_transactions());
         Ok(coordinator)
     }
@@ -293,7 +296,7 @@ impl TransactionService {
         self.0.cluster.current().level() >= MetadataLevel::TENTH
     }
 
-    /// Whether every node knows [`Call::ResolveAfterGap`]. It does not wait for the level to rise,
+    /// Whether every node knows [`Call::ResolveAt`]. It does not wait for the level to rise,
     /// because the leaders ask as soon as the backups of an earlier release are restored.
     fn may_report_gaps(&self) -> bool {
         let cluster = self.0.cluster.current();

@@ -72,6 +72,12 @@ pub(crate) enum Op {
         since: UnixMillis,
         expiration_ms: i64,
     },
+    /// Like `Resolve` or `ResolveFrom`. If the transaction is open, `log_end` becomes its anchor.
+    Anchor {
+        inquiry: Inquiry,
+        first_record: Option<LogPoint>,
+        log_end: LogPoint,
+    },
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

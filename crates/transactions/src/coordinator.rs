@@ -75,6 +75,8 @@ pub(crate) struct MarkerWrite {
 /// The coordinator. `T` identifies the caller of a request.
 pub(crate) struct Core<T> {
     pub(crate) config: TransactionConfig,
+    /// Whether every member of the Raft group knows [`Op::Anchor`].
+    pub(crate) keeps_anchors: bool,
     is_leading: bool,
     queue: VecDeque<Proposal<T>>,
     queued_bytes: usize,
@@ -94,6 +96,7 @@ impl<T> Core<T> {
     pub(crate) const fn new(config: TransactionConfig) -> Self {
         Self {
             config,
+            keeps_anchors: false,
             is_leading: false,
             queue: VecDeque::new(),
             queued_bytes: 0,
@@ -273,7 +276,9 @@ impl<T> Core<T> {
 fn would_resemble_renewal(state: &TransactionsState, op: &Op) -> bool {
     let fenced = match op {
         Op::Abort(id) => state.get(id.as_str()).filter(|it| it.open.is_some()),
-        Op::Resolve(inquiry) | Op::ResolveFrom(inquiry, _) if inquiry.abort => {
+        Op::Resolve(inquiry) | Op::ResolveFrom(inquiry, _) | Op::Anchor { inquiry, .. }
+            if inquiry.abort =>
+        {
             let record = state.by_producer_id(inquiry.producer.id);
             record.filter(|record| record.producer == inquiry.producer)
         }
@@ -292,7 +297,12 @@ fn size_of_op(op: &Op) -> usize {
     const FIXED_BYTES: usize = 80;
     const PARTITION_BYTES: usize = 24;
     let (id, rest) = match op {
-        Op::Barrier | Op::Resolve(_) | Op::ResolveFrom(..) | Op::Renew(_) | Op::TrackStarts => {
+        Op::Barrier
+        | Op::Resolve(_)
+        | Op::ResolveFrom(..)
+        | Op::Anchor { .. }
+        | Op::Renew(_)
+        | Op::TrackStarts => {
             return FIXED_BYTES;
         }
         Op::Init { id, .. }

@@ -337,6 +337,15 @@ impl TransactionCoordinator {
         self.call(Op::TrackStarts).await.map(drop)
     }
 
+    /// Lets this coordinator keep the anchors that leaders ask for: see [`Inquiry::log_end`]. Without
+    /// them, a [renewal](Self::renew) aborts some V1 transactions whose commit markers are pending.
+    ///
+    /// Call it on each node once every member of the Raft group runs version 0.1.8 or later.
+    pub fn keep_anchors(&self) {
+        let keep = |service: &mut Service| service.core.keeps_anchors = true;
+        self.0.driver.access(keep);
+    }
+
     /// Adds the partitions of a refused enlistment to the open transaction, if each is part of it
     /// or replaces one that is. `replaces` gets the new partition and the old one.
     ///
@@ -436,9 +445,16 @@ impl TransactionAuthority for TransactionCoordinator {
     ) -> BoxFuture<'static, Result<Resolution, TransactionError>> {
         let state = self.state();
         let first_record = inquiry.first_record.filter(|_| state.tracks_starts());
-        let call = self.call(match first_record {
-            Some(first_record) => Op::ResolveFrom(inquiry, first_record),
-            None => Op::Resolve(inquiry),
+        let keeps_anchors = self.0.driver.access(|service| service.core.keeps_anchors);
+        let log_end = inquiry.log_end.filter(|_| keeps_anchors);
+        let call = self.call(match (first_record, log_end) {
+            (_, Some(log_end)) => Op::Anchor {
+                inquiry,
+                first_record,
+                log_end,
+            },
+            (Some(first_record), None) => Op::ResolveFrom(inquiry, first_record),
+            (None, None) => Op::Resolve(inquiry),
         });
         Box::pin(async move {
             match call.await? {

@@ -127,6 +127,18 @@ impl Starts {
     }
 }
 
+/// Places in the partitions' logs at which a transaction was still open. A leader asks for one when
+/// its log would not show that no marker of the producer is missing.
+pub(crate) type Anchors = Members<(PartitionId, LogPoint)>;
+
+impl Anchors {
+    /// Whether the transaction was still open at `point` or later.
+    pub(crate) fn reach(&self, partition: PartitionId, point: LogPoint) -> bool {
+        let mut later = self.set.range((partition, point)..);
+        later.next().is_some_and(|(next, _)| *next == partition)
+    }
+}
+
 /// A transaction that is not decided yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -137,6 +149,8 @@ pub struct OpenTransaction {
     pub(crate) groups: Members<String>,
     #[serde(skip)]
     pub(crate) starts: Starts,
+    #[serde(skip)]
+    pub(crate) anchors: Anchors,
 }
 
 impl OpenTransaction {
@@ -168,6 +182,8 @@ pub struct DecidedTransaction {
     pub(crate) partitions: Members<PartitionId>,
     #[serde(skip)]
     pub(crate) starts: Starts,
+    #[serde(skip)]
+    pub(crate) anchors: Anchors,
 }
 
 impl DecidedTransaction {
@@ -232,7 +248,9 @@ impl ProducerRecord {
         let decided = self.decided.iter().map(|d| d.partitions.bytes());
         let open = self.open.as_ref().map_or(0, OpenTransaction::bytes);
         let starts = self.starts().map(Starts::bytes);
-        RECORD_BYTES + self.id.as_str().len() + open + decided.chain(starts).sum::<usize>()
+        let anchors = self.anchors().map(Anchors::bytes);
+        let sets: usize = decided.chain(starts).chain(anchors).sum();
+        RECORD_BYTES + self.id.as_str().len() + open + sets
     }
 
     /// The starts of the decided transactions, and then of the open one.
@@ -244,6 +262,17 @@ impl ProducerRecord {
     pub(crate) fn starts_mut(&mut self) -> impl Iterator<Item = &mut Starts> {
         let decided = self.decided.iter_mut().map(|decided| &mut decided.starts);
         decided.chain(self.open.iter_mut().map(|open| &mut open.starts))
+    }
+
+    /// In the order of [`Self::starts`].
+    pub(crate) fn anchors(&self) -> impl Iterator<Item = &Anchors> {
+        let decided = self.decided.iter().map(|decided| &decided.anchors);
+        decided.chain(self.open.iter().map(|open| &open.anchors))
+    }
+
+    pub(crate) fn anchors_mut(&mut self) -> impl Iterator<Item = &mut Anchors> {
+        let decided = self.decided.iter_mut().map(|decided| &mut decided.anchors);
+        decided.chain(self.open.iter_mut().map(|open| &mut open.anchors))
     }
 
     pub(crate) fn hash(&self) -> u64 {
@@ -260,6 +289,11 @@ impl ProducerRecord {
             let starts: Vec<_> = self.starts().map(Starts::hash).collect();
             wire::hash(2, &(producer, starts))
         });
-        wire::hash(1, &(identity, rest, open, decided)).wrapping_add(starts)
+        // An empty set adds 0.
+        let sum = self
+            .anchors()
+            .map(|it| it.hash)
+            .fold(starts, u64::wrapping_add);
+        wire::hash(1, &(identity, rest, open, decided)).wrapping_add(sum)
     }
 }

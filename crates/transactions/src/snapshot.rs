@@ -1,7 +1,8 @@
 //! The snapshot format: a header, and then one record per id. Each is a little-endian `u32` length
 //! followed by the versioned `wire` encoding. In a state that tracks starts, the header has a later
 //! version, and each record is followed by its [`Starts`]. Once an id was removed early, the header
-//! has the version after that, and the end of the fence follows it.
+//! has the version after that, and the end of the fence follows it. While a transaction has anchors,
+//! the header has a fourth version, and each record is followed by its [`Anchors`] too.
 
 use std::io::{self, Read, Write};
 
@@ -11,13 +12,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::command::VERSION;
-use crate::record::{ProducerRecord, Starts};
+use crate::record::{Anchors, ProducerRecord, Starts};
 use crate::state::TransactionsState;
 
 /// The version of the header of a state that tracks starts.
 const WITH_STARTS: u8 = VERSION + 1;
 /// The version of the header of a state from which an id was removed early.
 const WITH_FENCE: u8 = VERSION + 2;
+/// The version of the header of a state in which a transaction has anchors.
+const WITH_ANCHORS: u8 = VERSION + 3;
 /// The maximum size of a record. It fits the three largest transactions that an id can have.
 const MAX_RECORD_BYTES: u32 = 32 * 1024 * 1024;
 
@@ -37,13 +40,18 @@ impl FrozenState for TransactionsState {
             records: self.records().len() as u64,
             hash: self.hash(),
         };
+        let mut anchors = self.active().flat_map(ProducerRecord::anchors);
+        let has_anchors = anchors.any(|anchors| anchors.bytes() > 0);
         let version = match (self.fenced_until, self.tracks_starts) {
+            _ if has_anchors => WITH_ANCHORS,
             (Some(_), _) => WITH_FENCE,
             (None, true) => WITH_STARTS,
             (None, false) => VERSION,
         };
         write(sink, version, &header)?;
-        if let Some(until) = self.fenced_until {
+        if has_anchors {
+            write(sink, VERSION, &(self.fenced_until, self.tracks_starts))?;
+        } else if let Some(until) = self.fenced_until {
             write(sink, VERSION, &(until, self.tracks_starts))?;
         }
         for record in self.records() {
@@ -51,6 +59,9 @@ impl FrozenState for TransactionsState {
             if self.tracks_starts {
                 let starts: Vec<&Starts> = record.starts().collect();
                 write(sink, VERSION, &(record.aborted_by, starts))?;
+            }
+            if has_anchors {
+                write(sink, VERSION, &Vec::from_iter(record.anchors()))?;
             }
         }
         Ok(())
@@ -66,7 +77,7 @@ impl TransactionsState {
         let bytes = read_bytes(image)?;
         let mut state = Self::default();
         let version = match bytes.first() {
-            Some(&later @ (WITH_STARTS | WITH_FENCE)) => later,
+            Some(&later @ (WITH_STARTS | WITH_FENCE | WITH_ANCHORS)) => later,
             _ => VERSION,
         };
         let header: Header = wire::decode(version, &bytes, bytes.len())?;
@@ -74,6 +85,8 @@ impl TransactionsState {
         if version == WITH_FENCE {
             let (until, tracks_starts) = read(image)?;
             (state.fenced_until, state.tracks_starts) = (Some(until), tracks_starts);
+        } else if version == WITH_ANCHORS {
+            (state.fenced_until, state.tracks_starts) = read(image)?;
         }
         (state.applied, state.generation) = (header.applied, header.generation);
         for _ in 0..header.records {
@@ -82,6 +95,10 @@ impl TransactionsState {
                 let (aborted_by, starts): (Option<Producer>, Vec<Starts>) = read(image)?;
                 record.aborted_by = aborted_by;
                 (record.starts_mut().zip(starts)).for_each(|(own, stored)| *own = stored);
+            }
+            if version == WITH_ANCHORS {
+                let anchors: Vec<Anchors> = read(image)?;
+                (record.anchors_mut().zip(anchors)).for_each(|(own, stored)| *own = stored);
             }
             state.put(record);
         }

@@ -78,7 +78,14 @@ impl TransactionsState {
         let precedes_renewal =
             self.generation > 0 && self.by_producer_id(id).is_some_and(is_retired);
         let is_v1_commit = marker.outcome.is_commit() && marker.producer == inquiry.producer;
-        !(precedes_renewal && is_v1_commit && inquiry.follows_forgotten_marker)
+        let is_anchored = |point| {
+            let mut decided = self
+                .by_producer_id(id)
+                .into_iter()
+                .flat_map(|it| &it.decided);
+            decided.any(|it| it.marker == marker && it.anchors.reach(inquiry.partition, point))
+        };
+        !(precedes_renewal && is_v1_commit) || inquiry.whole_from.is_none_or(is_anchored)
     }
 
     /// Whether [`crate::TransactionCoordinator::track_starts`] has been called.

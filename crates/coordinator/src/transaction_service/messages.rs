@@ -40,8 +40,13 @@ pub(crate) enum Call {
     EnlistAt(Enlistment, BTreeMap<PartitionId, LogPoint>),
     /// From metadata level 10: `Resolve`, with the transaction's first record.
     ResolveFrom(Inquiry, LogPoint),
-    /// From metadata level 16: `ResolveFrom`, for a transaction that follows a forgotten marker.
-    ResolveAfterGap(Inquiry, LogPoint),
+    /// From metadata level 16: `Resolve`, with all that the inquiry does not serialize.
+    ResolveAt {
+        inquiry: Inquiry,
+        first_record: Option<LogPoint>,
+        log_end: Option<LogPoint>,
+        whole_from: Option<LogPoint>,
+    },
 }
 
 impl Call {
@@ -55,7 +60,8 @@ impl Call {
                 (asked.id.as_str().len(), asked.partitions.len() + ends.len())
             }
             Self::Resolve(_) => (0, 0),
-            Self::ResolveFrom(..) | Self::ResolveAfterGap(..) => (0, 1),
+            Self::ResolveFrom(..) => (0, 1),
+            Self::ResolveAt { .. } => (0, 2),
             Self::Abort(id) | Self::Init(id, _) | Self::End(id, ..) => (id.as_str().len(), 0),
             Self::Stage(..) => {
                 let encoded = (Codec::body::<MAX_RPC_FRAME_BYTES>().encode)(self);

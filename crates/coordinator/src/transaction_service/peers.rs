@@ -73,10 +73,16 @@ impl TransactionService {
                 asked.first_record = Some(first_record);
                 self.resolve_here(asked).await?
             }
-            Call::ResolveAfterGap(mut asked, first_record) => {
-                asked.first_record = Some(first_record);
-                asked.follows_forgotten_marker = true;
-                self.resolve_here(asked).await?
+            Call::ResolveAt {
+                mut inquiry,
+                first_record,
+                log_end,
+                whole_from,
+            } => {
+                inquiry.first_record = first_record;
+                inquiry.log_end = log_end;
+                inquiry.whole_from = whole_from;
+                self.resolve_here(inquiry).await?
             }
             Call::Abort(id) => Answer::Aborted(self.coordinator().await?.abort(&id).await?),
             Call::Init(id, timeout) => {

@@ -76,9 +76,13 @@ impl TransactionAuthority for TransactionService {
         &self,
         inquiry: Inquiry,
     ) -> BoxFuture<'static, Result<Resolution, TransactionError>> {
-        let has_gap = inquiry.follows_forgotten_marker && self.may_report_gaps();
         let call = self.call(match inquiry.first_record {
-            Some(first) if has_gap => Call::ResolveAfterGap(inquiry, first),
+            first_record if self.may_report_gaps() => Call::ResolveAt {
+                inquiry,
+                first_record,
+                log_end: inquiry.log_end,
+                whole_from: inquiry.whole_from,
+            },
             Some(first) if self.may_track_starts() => Call::ResolveFrom(inquiry, first),
             _ => Call::Resolve(inquiry),
         });

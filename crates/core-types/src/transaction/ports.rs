@@ -110,11 +110,15 @@ pub struct Inquiry {
     /// lost from a later one of the same epoch. It is not serialized.
     #[serde(skip)]
     pub first_record: Option<LogPoint>,
-    /// Whether the transaction follows a marker that the leader has forgotten. A coordinator that
-    /// was restored may still have to write that marker, and must not report it for this
-    /// transaction. It is not serialized.
+    /// Where the leader's log ends. If the transaction is open, the coordinator may keep that place
+    /// as an *anchor*: the transaction's marker cannot lie before it. It is not serialized.
     #[serde(skip)]
-    pub follows_forgotten_marker: bool,
+    pub log_end: Option<LogPoint>,
+    /// Set if the leader may have forgotten a marker of the producer before this place. A restored
+    /// coordinator may still have to write that marker. It must not report it for this transaction,
+    /// unless it has an anchor at this place or later. It is not serialized.
+    #[serde(skip)]
+    pub whole_from: Option<LogPoint>,
 }
 
 impl Inquiry {
@@ -125,7 +129,8 @@ impl Inquiry {
             partition,
             abort: false,
             first_record: None,
-            follows_forgotten_marker: false,
+            log_end: None,
+            whole_from: None,
         }
     }
 

@@ -376,6 +376,7 @@ impl PartitionReplica {
             waiting.fail(&error, out);
             return;
         }
+        self.forget_transaction_numbers();
         let remote = |broker: &BrokerId| {
             let in_sync = self.state.isr.contains(broker);
             (*broker, Remote::new(in_sync.then_some(now)))

@@ -387,31 +387,62 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
     ) -> Inquiry {
         inquiry.first_record = Some(self.point_of(transaction.first_offset, log));
-        inquiry.follows_forgotten_marker =
-            self.follows_forgotten_marker(transaction.producer.id, log);
+        let id = transaction.producer.id;
+        let open = self.producers.transactions().open_of(id);
+        if open.is_some_and(|open| open.number.is_none()) {
+            inquiry.log_end = Some(LogPoint::new(self.state.leader_epoch, log.log_end()));
+            inquiry.whole_from = self.whole_from(transaction, log);
+        }
         inquiry
     }
 
-    /// Whether some records of a producer's open transaction may follow a marker that this replica
-    /// does not know. Sequence numbers cannot tell, because a transaction may have no records here.
-    fn follows_forgotten_marker(&self, id: ProducerId, log: &dyn ReplicaLog) -> bool {
-        let transactions = self.producers.transactions();
-        let open = transactions.open_of(id);
-        if open.is_some_and(|open| open.number.is_some()) {
-            return false;
+    /// The place from which this replica would know each marker of the transaction's producer, or
+    /// `None` if it knows the last one. Sequence numbers cannot tell whether one is missing, because
+    /// a transaction may have no records here.
+    fn whole_from(&self, transaction: OpenTransaction, log: &dyn ReplicaLog) -> Option<LogPoint> {
+        let id = transaction.producer.id;
+        let (_, end) = self.producers.position_of(id)?;
+        let last_record = Offset::new(end.get() - 1).unwrap_or(Offset::ZERO);
+        let epoch = self.epoch_of(last_record, log);
+        if self.knows_last_marker(id, epoch, log) {
+            return None;
         }
-        let (known_from, epoch) = match transactions.last_marker(id) {
+        let has_marker = self.producers.transactions().last_marker(id).is_some();
+        let offset = if !has_marker && self.producers.may_have_evicted(id) {
+            transaction.first_offset
+        } else {
+            transaction.first_offset.min(self.removed_to(log))
+        };
+        Some(LogPoint::new(epoch, offset))
+    }
+
+    /// Whether no marker of the producer can be missing before a record of leader epoch `epoch`.
+    fn knows_last_marker(&self, id: ProducerId, epoch: LeaderEpoch, log: &dyn ReplicaLog) -> bool {
+        let (offset, marker_epoch) = match self.producers.transactions().last_marker(id) {
             Some(last) => (last.offset, self.epoch_of(last.offset, log)),
-            None if self.producers.may_have_evicted(id) => return true,
+            None if self.producers.may_have_evicted(id) => return false,
             None => (Offset::ZERO, LeaderEpoch::new(0)),
         };
-        // Below the horizon, this replica or the leader that it has copied may have dropped markers.
-        let removed_to = log.log_start().max(log.tombstone_horizon());
-        let has_hole = known_from < removed_to.max(transactions.salvaged_to);
         // A log loses its tail only between leader epochs.
-        let end = self.producers.position_of(id).map(|(_, end)| end);
-        let has_one_epoch = log.epoch_end(epoch).is_some_and(|it| Some(it.end) >= end);
-        has_hole || !has_one_epoch
+        marker_epoch == epoch && offset >= self.removed_to(log)
+    }
+
+    /// Below this offset, this log or the one that it has copied may have dropped markers.
+    fn removed_to(&self, log: &dyn ReplicaLog) -> Offset {
+        let salvaged_to = self.producers.transactions().salvaged_to;
+        let removed_to = log.log_start().max(log.tombstone_horizon());
+        removed_to.max(salvaged_to)
+    }
+
+    /// Whether the coordinator must keep an anchor before the producer opens a transaction. After a
+    /// restore, nothing else would tell that transaction from a later one of the same epoch.
+    pub(crate) fn needs_anchor(
+        &self,
+        id: ProducerId,
+        protocol: Protocol,
+        log: &dyn ReplicaLog,
+    ) -> bool {
+        protocol == Protocol::V1 && !self.knows_last_marker(id, self.state.leader_epoch, log)
     }
 
     /// The leader epoch and offset of the record at `offset`.
@@ -437,6 +468,14 @@ impl PartitionReplica {
             && let Some(open) = transactions.open_mut(id)
         {
             open.number = Some(number);
+        }
+    }
+
+    /// Makes a new leadership ask about each open transaction, which gives those an anchor in it.
+    pub(super) fn forget_transaction_numbers(&mut self) {
+        let transactions = self.producers.transactions_mut().into_iter();
+        for open in transactions.flat_map(|all| all.all_open_mut()) {
+            open.number = None;
         }
     }
 

@@ -231,7 +231,10 @@ pub(super) enum TransactionCommand {
 #[derive(Debug)]
 pub(super) enum Question {
     /// May the producer open a transaction in the partition?
-    Enlist(Enlistment),
+    Enlist {
+        enlistment: Enlistment,
+        needs_anchor: bool,
+    },
     /// May the producer's next batch join this transaction, whose number is not known?
     Continue(PartitionId, OpenTransaction),
     /// What has become of this transaction? The permit bounds the questions in flight.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rivven_core_types::transaction::{
-    Inquiry, Outcome, Participant, Producer, Protocol, Resolution, TransactionError,
+    Inquiry, LogPoint, Outcome, Participant, Producer, Protocol, Resolution, TransactionError,
     TransactionNumber, TransactionalId,
 };
 use rivven_core_types::{
@@ -79,6 +79,18 @@ impl TransactionsState {
                 inquiry.first_record = Some(first_record);
                 return Ok(self.resolve(inquiry, step));
             }
+            Op::Anchor {
+                mut inquiry,
+                first_record,
+                log_end,
+            } => {
+                inquiry.first_record = first_record;
+                let reply = self.resolve(inquiry, step);
+                if let Reply::Resolved(Some(id), Resolution::Open { .. }) = &reply {
+                    self.anchor(id, (inquiry.partition, log_end));
+                }
+                return Ok(reply);
+            }
             Op::TrackStarts => self.tracks_starts = true,
             Op::TimeOut(id, key) => {
                 let record = self.records.get(&id);
@@ -130,6 +142,15 @@ impl TransactionsState {
             Op::Renew(_) => {}
         }
         Ok(Reply::Done)
+    }
+
+    fn anchor(&mut self, id: &TransactionalId, place: (PartitionId, LogPoint)) {
+        if let Some(mut record) = self.records.get(id).cloned()
+            && let Some(open) = &mut record.open
+        {
+            open.anchors.insert(place);
+            self.put(record);
+        }
     }
 
     fn remove_early(

@@ -69,6 +69,7 @@ impl ProducerRecord {
             partitions: Members::default(),
             groups: Members::default(),
             starts: Starts::recorded(self.aborted_by == Some(self.producer)),
+            anchors: Members::default(),
         }))
     }
 
@@ -86,6 +87,7 @@ impl ProducerRecord {
                     epoch: self.producer.epoch,
                     partitions: open.partitions,
                     starts: open.starts,
+                    anchors: open.anchors,
                 });
             }
         }

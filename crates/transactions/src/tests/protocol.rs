@@ -136,9 +136,9 @@ async fn a_commit_from_before_a_renewal_ends_no_transaction_that_follows_a_forgo
     let p = rig.at_last_epoch().await;
     rig.add(p, 0).await.unwrap();
     rig.end(p, V1, Commit).await.unwrap();
-    let is_committed = async |follows_forgotten_marker| {
+    let is_committed = async |has_gap: bool| {
         let mut inquiry = Inquiry::new(p, partition(0));
-        inquiry.follows_forgotten_marker = follows_forgotten_marker;
+        inquiry.whole_from = has_gap.then_some(LogPoint::MIN);
         let resolution = rig.coordinator.resolve(inquiry).await.unwrap();
         matches!(resolution, Resolution::Decided(marker) if marker.outcome == Commit)
     };
@@ -169,7 +169,7 @@ async fn a_v2_commit_from_before_a_renewal_is_reported_because_its_epoch_has_one
     let next = rig.end(p, V2, Commit).await.unwrap();
     rig.coordinator.renew(1).await.unwrap();
     let mut inquiry = Inquiry::new(p, partition(0));
-    inquiry.follows_forgotten_marker = true;
+    inquiry.whole_from = Some(LogPoint::MIN);
     let marker = Marker::new(next, TransactionNumber::new(1), Commit);
     let resolution = rig.coordinator.resolve(inquiry).await;
     assert_eq!(resolution, Ok(Resolution::Decided(marker)));

@@ -76,3 +76,38 @@ async fn a_new_epoch_needs_no_starts() {
     rig.add(p, 0).await.unwrap();
     assert_eq!(rig.verify_at(p, Some(point(1, 30))).await, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_anchor_lets_a_commit_from_before_a_renewal_end_its_own_transaction() {
+    for keeps_anchors in [false, true] {
+        let rig = Rig::new();
+        if keeps_anchors {
+            rig.coordinator.keep_anchors();
+        }
+        rig.world().offline.insert(partition(0));
+        let p = rig.init(None).await.unwrap();
+        let ask = async |index, log_end, whole_from| {
+            let mut inquiry = Inquiry::new(p, partition(index));
+            (inquiry.log_end, inquiry.whole_from) = (log_end, whole_from);
+            rig.coordinator.resolve(inquiry).await.unwrap()
+        };
+        for (index, anchor) in [(0, point(2, 10)), (1, point(9, 0))] {
+            rig.add(p, index).await.unwrap();
+            ask(index, Some(anchor), None).await;
+        }
+        rig.end(p, V1, Commit).await.unwrap();
+        // A question after the decision leaves no anchor.
+        ask(0, Some(point(3, 20)), None).await;
+        rig.coordinator.renew(1).await.unwrap();
+        for (whole_from, is_reached) in [
+            (point(1, 50), true),
+            (point(2, 10), true),
+            (point(2, 11), false),
+            (point(3, 0), false),
+        ] {
+            let answer = ask(0, None, Some(whole_from)).await;
+            let is_committed = matches!(answer, Resolution::Decided(_));
+            assert_eq!(is_committed, keeps_anchors && is_reached, "{whole_from:?}");
+        }
+    }
+}

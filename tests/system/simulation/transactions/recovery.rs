@@ -172,3 +172,30 @@ async fn a_repeated_commit_ends_no_later_transaction_in_a_log_that_has_forgotten
     recover_with_older(&mut fixture, n, "/data/raft", &older).await;
     fixture.assert_committed(&[]).await;
 }
+
+/// No earlier marker in its leader epoch shows which transaction is open, so only its anchor does.
+#[tokio::test(start_paused = true)]
+async fn a_pending_commit_survives_a_recovery_although_the_leaders_had_changed() {
+    for begins_earlier in [false, true] {
+        let mut fixture = Fixture::empty(13, &[]).await;
+        let mut writer = Writer::init(&fixture, "writer", Protocol::V1, NEVER).await;
+        let mut expected = Vec::new();
+        if begins_earlier {
+            writer.write(&fixture, "earlier").await;
+            expected.push("earlier");
+        }
+        fixture.kill_all();
+        for n in 0..3 {
+            fixture.cluster.boot(n).await.unwrap();
+        }
+        fixture.wait_healthy().await;
+        writer.write(&fixture, "later").await;
+        expected.push("later");
+        let n = fixture.coordinator().unwrap();
+        let without_marker = fixture.back_up(n);
+        writer.end(&fixture, Outcome::Commit).await.unwrap();
+        assert_marker_is_pending(&fixture, n);
+        recover_with_older(&mut fixture, n, "/data/logs", &without_marker).await;
+        fixture.assert_committed(&expected).await;
+    }
+}

@@ -1,8 +1,8 @@
 //! A leader's questions to the transaction coordinator, and what it does with the answers.
 
-use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rivven_core_types::transaction::{
@@ -62,9 +62,17 @@ impl ReplicationManager {
     /// Starts the questions. The enlistments of one transaction share a call.
     fn start(&self, questions: &mut Vec<Question>, running: &mut JoinSet<()>) {
         let mut merged: BTreeMap<_, Enlistment> = BTreeMap::new();
+        let mut unanchored: BTreeMap<_, BTreeSet<PartitionId>> = BTreeMap::new();
         for question in questions.drain(..) {
             match question {
-                Question::Enlist(asked) => {
+                Question::Enlist {
+                    enlistment: asked,
+                    needs_anchor,
+                } => {
+                    if needs_anchor {
+                        let partitions = unanchored.entry(asked.producer).or_default();
+                        partitions.extend(&asked.partitions);
+                    }
                     let is_v1 = asked.protocol == Protocol::V1;
                     merged
                         .entry((asked.producer, asked.id.clone(), is_v1))
@@ -90,15 +98,21 @@ impl ReplicationManager {
             }
         }
         for enlistment in merged.into_values() {
-            running.spawn(self.clone().enlist(enlistment));
+            let unanchored = unanchored.get(&enlistment.producer).cloned();
+            let unanchored = Arc::new(unanchored.unwrap_or_default());
+            running.spawn(self.clone().enlist(enlistment, unanchored));
         }
     }
 
     /// Calls the authority before it returns, so that it can batch the calls that come together.
-    fn enlist(self, asked: Enlistment) -> BoxFuture<'static, ()> {
+    fn enlist(
+        self,
+        asked: Enlistment,
+        unanchored: Arc<BTreeSet<PartitionId>>,
+    ) -> BoxFuture<'static, ()> {
         let call = self.authority().map(|it| it.enlist(asked.clone()));
         Box::pin(async move {
-            let result = async { within(CALL_TIMEOUT, call?).await }.await;
+            let mut result = async { within(CALL_TIMEOUT, call?).await }.await;
             if result == Err(TransactionError::InvalidState) && asked.partitions.len() > 1 {
                 // The coordinator has refused the partitions as a whole. Ask again for each one
                 // alone, because the producer may have added only some of them.
@@ -110,11 +124,14 @@ impl ReplicationManager {
                         asked.protocol,
                     );
                     one.log_ends.extend(asked.log_ends.get_key_value(partition));
-                    self.clone().enlist(one)
+                    self.clone().enlist(one, Arc::clone(&unanchored))
                 };
                 let calls: JoinSet<()> = asked.partitions.iter().map(alone).collect();
                 calls.join_all().await;
                 return;
+            }
+            if result.is_ok() && self.anchor(&asked, &unanchored).await.is_err() {
+                result = Err(TransactionError::Unavailable);
             }
             for partition in asked.partitions {
                 let enlisted = TransactionCommand::Enlisted {
@@ -125,6 +142,25 @@ impl ReplicationManager {
                 let _stopped = self.tell(partition, enlisted).await;
             }
         })
+    }
+
+    /// Has the coordinator keep where the logs of the `unanchored` partitions have ended.
+    async fn anchor(
+        &self,
+        asked: &Enlistment,
+        unanchored: &BTreeSet<PartitionId>,
+    ) -> Result<(), TransactionError> {
+        let mut calls = JoinSet::new();
+        for (partition, log_end) in &asked.log_ends {
+            if unanchored.contains(partition) {
+                let mut inquiry = Inquiry::new(asked.producer, *partition);
+                inquiry.log_end = Some(*log_end);
+                calls.spawn(within(CALL_TIMEOUT, self.authority()?.resolve(inquiry)));
+            }
+        }
+        // If the transaction has ended meanwhile, its marker refuses the batch or ends it.
+        let mut answers = calls.join_all().await.into_iter();
+        answers.try_for_each(|answer| answer.map(drop))
     }
 
     /// Lets the producer's waiting batches join `open`, if that is its current transaction. Otherwise

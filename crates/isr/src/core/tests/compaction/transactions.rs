@@ -111,11 +111,7 @@ fn a_replica_that_has_copied_a_log_without_a_dropped_marker_reports_the_gap() {
     assert_eq!((c.log.log_start(), c.log.cleaned_to()), (at(0), at(0)));
     let open = c.core.open_transaction(ProducerId::new(ID)).unwrap();
     let inquiry = Inquiry::new(open.producer, partition());
-    assert!(
-        c.core
-            .locate(inquiry, open, &c.log)
-            .follows_forgotten_marker
-    );
+    assert!(c.core.locate(inquiry, open, &c.log).whole_from.is_some());
 }
 
 /// The third replica copies in small steps, while the others write, clean and take turns to lead.

@@ -9,7 +9,7 @@ impl Node {
         let open = self.core.open_transaction(who.id).unwrap();
         let inquiry = Inquiry::new(who, partition());
         let located = self.core.locate(inquiry, open, &self.log);
-        located.follows_forgotten_marker
+        located.whole_from.is_some()
     }
 }
 
@@ -95,4 +95,7 @@ fn a_transaction_with_records_in_a_later_leader_epoch_may_follow_a_lost_marker()
     replicate(&mut b, &mut [&mut c]);
     let reports = [before, across, after, new].map(|who| c.reports_forgotten_marker(who));
     assert_eq!(reports, [false, true, false, true]);
+    let needs = |who: Producer, protocol| b.core.needs_anchor(who.id, protocol, &b.log);
+    assert!(needs(before, Protocol::V1) && needs(new, Protocol::V1));
+    assert!(!needs(after, Protocol::V1) && !needs(new, Protocol::V2));
 }

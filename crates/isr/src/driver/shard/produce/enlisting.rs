@@ -69,7 +69,12 @@ impl Enlisting {
                 let mut enlistment =
                     Enlistment::new(id.clone(), producer, vec![partition], protocol);
                 let _none = enlistment.log_ends.insert(partition, asked.point());
-                Question::Enlist(enlistment)
+                let needs_anchor =
+                    replica.is_some_and(|r| r.core.needs_anchor(producer.id, protocol, &*r.log));
+                Question::Enlist {
+                    enlistment,
+                    needs_anchor,
+                }
             };
             if has_room && replicas.context().questions.try_send(question).is_ok() {
                 let lane = Lane {
