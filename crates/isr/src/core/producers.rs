@@ -320,7 +320,13 @@ impl ProducerTable {
             Some((end, Self::decode_with(max, &table, have_ended)?))
         });
         let (from, mut table) = kept.unwrap_or_else(|| (log.log_start(), Self::new(max)));
+        let log_start = log.log_start();
         scan_with_markers(log, from, &mut |header, marker| {
+            // A salvage may give up the marker of a transaction whose records are all deleted. The
+            // checkpoint still has that one open, and the producer's next one must not join it.
+            if header.is_salvaged() {
+                table.close_deleted(log_start);
+            }
             table.record_stored(header, marker, promoted_in);
             ControlFlow::Continue(())
         })?;

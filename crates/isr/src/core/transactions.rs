@@ -413,7 +413,9 @@ impl PartitionReplica {
         } else {
             transaction.first_offset.min(self.removed_to(log))
         };
-        Some(LogPoint::new(epoch, offset))
+        // Unlike a deletion, a salvage can remove a marker from behind the first record.
+        let salvaged_to = self.producers.transactions().salvaged_to;
+        Some(LogPoint::new(epoch, offset.max(salvaged_to)))
     }
 
     /// Whether no marker of the producer can be missing before a record of leader epoch `epoch`.

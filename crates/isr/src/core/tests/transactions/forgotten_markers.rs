@@ -99,3 +99,25 @@ fn a_transaction_with_records_in_a_later_leader_epoch_may_follow_a_lost_marker()
     assert!(needs(before, Protocol::V1) && needs(new, Protocol::V1));
     assert!(!needs(after, Protocol::V1) && !needs(new, Protocol::V2));
 }
+
+#[test]
+fn a_deleted_transaction_whose_marker_is_salvaged_takes_over_no_later_one() {
+    let mut node = alone();
+    node.write(P, 0, 1);
+    node.produce(&plain("kept"), Acks::All);
+    node.flush();
+    node.core.checkpoint(0, &mut node.log);
+    let epoch = node.core.record().leader_epoch;
+    let in_place_of_marker = RecordBatch::salvaged(at(2), at(3)).unwrap();
+    for batch in [in_place_of_marker, data(P, 1)] {
+        node.log.append_as_leader(epoch, &batch).unwrap();
+    }
+    node.log.trim_start(at(1)).unwrap();
+    let mut node = node.crash(Offset::MAX);
+    node.lead_standalone();
+    let open = node.core.open_transaction(P.id).unwrap();
+    assert_eq!(open.first_offset, at(3));
+    let inquiry = Inquiry::new(P, partition());
+    let located = node.core.locate(inquiry, open, &node.log);
+    assert_eq!(located.whole_from, Some(LogPoint::new(epoch, at(3))));
+}
