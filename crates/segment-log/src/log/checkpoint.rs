@@ -7,7 +7,6 @@
 //! used only if the last record that it covers still has the same leader epoch.
 
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use rivven_core_types::{LeaderEpoch, Offset, Vfs};
@@ -122,16 +121,12 @@ pub(super) fn load_producers(
     Some((newest.end, newest.table))
 }
 
-/// Durably removes the producer snapshots of a closed log that cover some but not all of `offsets`.
-pub(crate) fn remove_producers_inside(
-    vfs: &dyn Vfs,
-    dir: &Path,
-    offsets: &Range<Offset>,
-) -> io::Result<()> {
+/// Durably removes the producer snapshots of a closed log that end below `end`.
+pub(crate) fn remove_producers_below(vfs: &dyn Vfs, dir: &Path, end: Offset) -> io::Result<()> {
     for path in PRODUCERS.map(|name| dir.join(name)) {
         let body = frame::read_hint(vfs, &path, FileKind::Producers)?;
         let found = body.and_then(|body| Producers::decode(&body));
-        if found.is_some_and(|found| offsets.start < found.end && found.end < offsets.end) {
+        if found.is_some_and(|found| found.end < end) {
             vfs.remove_file(&path)?;
         }
     }

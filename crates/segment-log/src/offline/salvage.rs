@@ -106,8 +106,10 @@ impl Salvage {
         // The broker reports the loss, which takes the replica out of the ISR and the ELR.
         let bytes = self.damage().map(|d| d.bytes.end - d.bytes.start).sum();
         let _sum = loss_record::add(vfs, &log, bytes)?;
-        if let Some(offsets) = &self.survey.lost_transactions {
-            checkpoint::remove_producers_inside(vfs, &log, offsets)?;
+        // An earlier snapshot may wait for a lost marker. The survey cannot see that if the transaction's
+        // records are gone too, whether by this salvage, an earlier one or a deletion.
+        if let Some(end) = self.survey.lost_markers_to {
+            checkpoint::remove_producers_below(vfs, &log, end)?;
         }
         for segment in &self.survey.segments {
             rewrite::replace(vfs, &log, segment)?;

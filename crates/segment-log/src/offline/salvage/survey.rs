@@ -41,8 +41,8 @@ pub(super) struct DamagedSegment {
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub(super) segments: Vec<DamagedSegment>,
-    /// The offsets within which a transaction may have lost all its records and its marker.
-    pub(super) lost_transactions: Option<Range<Offset>>,
+    /// The end of the last damage that may have held a marker.
+    pub(super) lost_markers_to: Option<Offset>,
 }
 
 impl Survey {
@@ -61,7 +61,6 @@ impl Survey {
                 .unwrap_or_default()
                 .max(meta.log_start),
             open: BTreeMap::new(),
-            first_loss: None,
             found: Self::default(),
         };
         let files = swap::list_segments(vfs, dir)?;
@@ -92,7 +91,6 @@ struct Scan {
     mark: Offset,
     /// The first offset of each producer's open transaction, among the intact batches.
     open: BTreeMap<i64, i64>,
-    first_loss: Option<Offset>,
     found: Survey,
 }
 
@@ -228,7 +226,6 @@ impl Scan {
             position: file.reader.length(),
             offset: file.end,
         });
-        let _first = self.first_loss.get_or_insert(at.offset);
         let may_hold_marker = match next.offset.since(at.offset) {
             0 => false,
             1 if next.position - at.position == MARKER_BYTES => true,
@@ -259,7 +256,7 @@ impl Scan {
             );
             return Err(corrupt(lost.start, &what));
         }
-        self.found.lost_transactions = self.first_loss.map(|first| first..lost.end);
+        self.found.lost_markers_to = Some(lost.end);
         Ok(())
     }
 

@@ -169,6 +169,25 @@ fn a_producer_snapshot_stays_unless_it_may_wait_for_a_lost_marker() {
 }
 
 #[test]
+fn no_producer_snapshot_waits_for_the_marker_of_records_that_an_earlier_salvage_gave_up() {
+    let vfs = log_of(&[data(Some(7), &[(1, Some(1))])]);
+    let (mut log, _) = open(&vfs);
+    log.checkpoint(o(1), b"open");
+    for batch in [marker(7, Outcome::Abort, 0), data(None, &[(2, Some(2))])] {
+        log.append_as_leader(e(0), &batch).unwrap();
+    }
+    flush(&mut log);
+    drop(log);
+    overwrite(&vfs, 0, 70, &[0xaa; 2]);
+    assert_eq!(salvage(&vfs), [0]);
+    assert!(open(&vfs).0.producers().is_some());
+    // The marker now follows a gap, which is only a header.
+    overwrite(&vfs, 0, rivven_core_types::HEADER_BYTES + 70, &[0xaa; 2]);
+    assert_eq!(salvage(&vfs), [1]);
+    assert!(open(&vfs).0.producers().is_none());
+}
+
+#[test]
 fn a_torn_tail_is_left_to_recovery_and_damaged_state_files_are_refused() {
     let vfs = three_segments();
     overwrite(&vfs, 2, 380, &at(24, 1, 2).bytes()[..70]);
