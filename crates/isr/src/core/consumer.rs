@@ -62,7 +62,8 @@ impl PartitionReplica {
             return Err(ReplicationError::OffsetNotAvailable);
         }
         response.preferred_read_replica = self.preferred_read_replica(read, options, contact, view);
-        if response.preferred_read_replica.is_none() && read.offset < limit && read.max_bytes > 0 {
+        response.has_more = response.preferred_read_replica.is_none() && read.offset < limit;
+        if response.has_more && read.max_bytes > 0 {
             let reader = log.region_reader().filter(|_| options.takes_regions);
             response.region = reader.and_then(|r| r.region(read.offset, limit, read.max_bytes));
             let (next, needs_aborted) = if let Some(region) = &response.region {
@@ -85,7 +86,9 @@ impl PartitionReplica {
                 response.aborted_transactions = aborted_transactions(log, read.offset, next)
                     .map_err(|error| self.on_log_error(&error, out))?;
             }
-            response.has_more = next < limit;
+            // A transaction that begins in a salvaged gap puts the limit inside that batch. Nothing
+            // can be read there until it ends, so the consumer must wait.
+            response.has_more = response.record_bytes() > 0 && next < limit;
         }
         Ok(response)
     }

@@ -1,6 +1,5 @@
 //! Consumer requests: fetches and offset lookups.
 
-use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{EpochEnd, LeaderEpoch, PartitionId, TimestampedOffset};
 
 use crate::core::{ActiveProducer, OffsetRequest, ReadResult};
@@ -31,16 +30,9 @@ pub(crate) fn fetch(replicas: &mut Replicas, fetch: ConsumerFetch) {
                 fetched.withhold();
                 checks_size = true;
             }
-            if fetched.record_bytes() == 0 {
-                let end = match fetch.options.isolation {
-                    IsolationLevel::ReadUncommitted => fetched.high_watermark,
-                    _ => fetched.last_stable_offset,
-                };
-                fetched.has_more = fetched.preferred_read_replica.is_none() && wanted.offset < end;
-                if fetched.has_more && allowed == left {
-                    // The response is nearly full, so do not search the other logs for a small batch.
-                    left = 0;
-                }
+            if fetched.record_bytes() == 0 && fetched.has_more && allowed == left {
+                // The response is nearly full, so do not search the other logs for a small batch.
+                left = 0;
             }
             if fetched.record_bytes() > 0 {
                 let meter = &replicas.context().mailbox.meter;
