@@ -220,7 +220,7 @@ impl PartitionReplica {
         };
         let knows_all = !may_resume && log.log_start() == Offset::ZERO;
         if transactional.is_none() && !self.has_authority {
-            return self.producers.check(header, knows_all);
+            return self.check_sequence(header, knows_all, log);
         }
         let invalid = |text| Err(ReplicationError::InvalidRequest(text));
         if header.is_control() {
@@ -230,7 +230,7 @@ impl PartitionReplica {
         if header.is_transactional() && (transactional.is_none() || producer.is_none()) {
             return invalid("a transactional batch needs a transactional id and a producer id");
         }
-        let check = self.producers.check(header, knows_all)?;
+        let check = self.check_sequence(header, knows_all, log)?;
         // After an abort, librdkafka may give new records the sequence numbers of a batch whose
         // acknowledgement was lost. If they were treated as a duplicate, they would be missing from
         // their transaction.

@@ -1,6 +1,7 @@
 //! Transactional batches and markers, and the last stable offset.
 
 mod forgotten_markers;
+mod salvaged;
 
 use rivven_core_types::transaction::{
     IsolationLevel, LogPoint, Marker, Protocol, TransactionError, TransactionNumber,
