@@ -86,8 +86,8 @@ impl PartitionReplica {
                 response.aborted_transactions = aborted_transactions(log, read.offset, next)
                     .map_err(|error| self.on_log_error(&error, out))?;
             }
-            // A transaction that begins in a salvaged gap puts the limit inside that batch. Nothing
-            // can be read there until it ends, so the consumer must wait.
+            // After a salvage, a limit from before it can lie inside a gap. That batch cannot be
+            // read until the limit moves, so the consumer must wait.
             response.has_more = response.record_bytes() > 0 && next < limit;
         }
         Ok(response)

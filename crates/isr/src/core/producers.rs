@@ -25,6 +25,7 @@ use transactions::{LastMarker, Transactions};
 
 mod encoding;
 pub(super) mod promotion;
+mod salvaged;
 pub(super) mod transactions;
 
 /// Batches tracked per producer, which is how many a client may have in flight (KIP-98).
@@ -108,25 +109,6 @@ impl PartitionReplica {
         newest.into_iter().enumerate().map(describe).collect()
     }
 
-    /// Like [`ProducerTable::check`], but refuses the retry of a batch that a salvage has given up.
-    /// A checkpoint from before the salvage still lists that batch.
-    pub(super) fn check_sequence(
-        &self,
-        header: &BatchHeader,
-        knows_all: bool,
-        log: &dyn ReplicaLog,
-    ) -> Result<SequenceCheck, ReplicationError> {
-        let check = self.producers.check(header, knows_all)?;
-        if let SequenceCheck::Duplicate { base, .. } = check
-            && let Some((id, _, found)) = header.producer()
-            && is_salvaged(log, base)
-        {
-            let expected = self.producers.next_sequence(id);
-            return Err(ReplicationError::OutOfOrderSequence { expected, found });
-        }
-        Ok(check)
-    }
-
     /// The `LogAppendTime` of the stored batch with the producer and sequence numbers of `header`.
     #[cfg(feature = "tokio")]
     pub(crate) fn stored_append_time(
@@ -140,20 +122,6 @@ impl PartitionReplica {
         let stored = log.read(base, end, 1).ok()?;
         BatchHeader::parse(&stored.bytes).ok()?.append_time()
     }
-}
-
-/// Whether the log shows that a salvage has given up `offset`.
-fn is_salvaged(log: &dyn ReplicaLog, offset: Offset) -> bool {
-    if offset < log.log_start() || offset >= log.log_end() {
-        return false;
-    }
-    let mut found = false;
-    // An unreadable batch is not given up yet: another replica may have it.
-    let _unreadable = log.scan(offset, &mut |header| {
-        found = header.is_salvaged();
-        ControlFlow::Break(())
-    });
-    found
 }
 
 /// How a batch relates to its producer's earlier batches.
@@ -353,6 +321,7 @@ impl ProducerTable {
             Some((end, Self::decode_with(max, &table, have_ended)?))
         });
         let (from, mut table) = kept.unwrap_or_else(|| (log.log_start(), Self::new(max)));
+        table.skip_salvaged(log);
         let log_start = log.log_start();
         scan_with_markers(log, from, &mut |header, marker| {
             // A salvage may give up the marker of a transaction whose records are all deleted. The

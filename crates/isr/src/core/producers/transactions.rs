@@ -13,6 +13,9 @@ use crate::core::sorted_deque::SortedDeque;
 pub(crate) struct Open {
     pub(crate) producer: Producer,
     pub(crate) first: Offset,
+    /// The last stable offset that it allows. That is `first`, or the end of the salvaged gap
+    /// inside which it begins. Reads and uploads cannot stop inside a batch.
+    pub(crate) unstable_from: Offset,
     /// The transaction's number. The log does not hold it, so only a replica that has asked the
     /// coordinator knows it.
     pub(crate) number: Option<TransactionNumber>,
@@ -102,7 +105,7 @@ impl Transactions {
     /// The first offset of the oldest transaction that has no marker below `high_watermark`.
     pub(crate) fn first_unstable(&self, high_watermark: Offset) -> Option<Offset> {
         let ending = self.ending.get(self.settled(high_watermark));
-        let open = self.all_open().next().map(|open| open.first);
+        let open = self.all_open().next().map(|open| open.unstable_from);
         open.into_iter()
             .chain(ending.map(|(first, _)| *first))
             .min()
@@ -133,6 +136,7 @@ impl Transactions {
             let open = Open {
                 producer,
                 first,
+                unstable_from: first,
                 number: None,
                 seen: None,
                 asked: None,
@@ -150,7 +154,8 @@ impl Transactions {
         (last.rank, last.offset) = (last.rank.max(rank), offset);
         self.end = new.end();
         if let Some((_, first)) = self.first_offsets.remove(&id) {
-            let _ended = self.open.remove(&first);
+            let ended = self.open.remove(&first);
+            let first = ended.map_or(first, |(_, open)| open.unstable_from);
             let outer = self.ending.partition_point(|(other, _)| *other < first);
             self.ending.truncate(outer);
             self.ending.push_back((first, offset));

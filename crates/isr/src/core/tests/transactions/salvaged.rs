@@ -23,22 +23,37 @@ fn salvaged(mut original: Node) -> Node {
     node
 }
 
-#[test]
-fn a_consumer_waits_for_a_transaction_that_begins_inside_a_gap() {
+/// Offsets 1 and 2 are one gap, and a transaction has begun at offset 2.
+fn with_transaction_in_gap() -> Node {
     let mut original = alone();
     original.produce(&plain("kept"), Acks::All);
     original.produce(&plain("lost"), Acks::All);
     original.write(P, 0, 1);
-    let mut node = salvaged(original);
-    assert_eq!(node.stable(), 2);
+    salvaged(original)
+}
 
+#[test]
+fn the_last_stable_offset_is_never_inside_a_gap() {
+    let mut node = with_transaction_in_gap();
+    node.produce(&plain("behind the transaction"), Acks::All);
+    node.flush();
+    assert_eq!(node.stable(), 3);
     let read = node.read_committed(1).unwrap();
-    assert_eq!((read.record_bytes(), read.has_more), (0, false));
+    assert_eq!(read.record_bytes(), rivven_core_types::HEADER_BYTES);
+    assert!(!read.has_more);
 
     node.confirm(abort(P, 1));
+    assert_eq!(node.stable(), 3);
     node.flush();
-    assert_eq!(node.stable(), 4);
-    assert!(node.read_committed(1).unwrap().record_bytes() > 0);
+    assert_eq!(node.stable(), 5);
+}
+
+#[test]
+fn a_consumer_waits_while_the_high_watermark_is_inside_a_gap() {
+    let mut node = with_transaction_in_gap();
+    node.core.high_watermark = at(2);
+    let read = node.read_committed(1).unwrap();
+    assert_eq!((read.record_bytes(), read.has_more), (0, false));
 }
 
 #[test]
