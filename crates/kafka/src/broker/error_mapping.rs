@@ -14,6 +14,7 @@ use rivven_core_types::{PartitionState, ProposeError};
 
 use super::TopicFailure;
 use super::error::{BrokerError, CurrentLeader};
+use crate::resources::sequences::is_behind;
 
 /// The kind of admin operation that failed. For a few errors, Kafka's code depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +61,9 @@ pub(crate) fn replication_error(
         E::NoLeader { .. } => BrokerError::LeaderNotAvailable,
         E::NotEnoughReplicas { .. } => BrokerError::NotEnoughReplicas,
         E::NotEnoughReplicasAfterAppend { .. } => BrokerError::NotEnoughReplicasAfterAppend,
+        E::OutOfOrderSequence { expected, found } if is_behind(*expected, *found) => {
+            BrokerError::ReusedSequence
+        }
         E::OutOfOrderSequence { .. } => BrokerError::OutOfOrderSequence,
         E::InvalidProducerEpoch { .. } => BrokerError::InvalidProducerEpoch,
         E::OffsetOutOfRange { .. } => BrokerError::OffsetOutOfRange,

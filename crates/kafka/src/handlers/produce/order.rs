@@ -18,6 +18,15 @@ pub(super) fn settle(
     let Err(refusal) = result else {
         return sequences.stored(sent);
     };
+    // A salvage may have given up this batch and kept a later one. The refusal must be final, because
+    // librdkafka counts a batch that awaits a retry as delivered when a later one succeeds.
+    if refusal.reuses_sequence {
+        // It retries after a sequence error, except for its earliest batch.
+        if sent.place == Place::Later {
+            refusal.code = Kafka::InvalidRecord.code();
+        }
+        return sequences.refused(sent, Fate::GivenUp);
+    }
     // After a change of leader, a missing earlier batch may have been sent to the former leader,
     // and the client may still retry it.
     let is_elsewhere = has_moved && sent.place != Place::FirstAgain;
@@ -53,6 +62,26 @@ mod tests {
     use rivven_core_types::{BatchBuilder, ProducerEpoch, ProducerId};
 
     use super::*;
+    use crate::BrokerError;
+
+    #[test]
+    fn a_new_leader_refuses_the_retries_of_lost_batches_for_good() {
+        let sequences = Sequences::default();
+        let send = |sequence| {
+            let (id, epoch) = (ProducerId::new(1), ProducerEpoch::new(0));
+            let batch = BatchBuilder::new(0).producer(id, epoch, sequence);
+            let batch = batch.record(0, None, None).build().unwrap();
+            sequences.sent(0, batch.header()).unwrap()
+        };
+        let first = (send(7), Kafka::OutOfOrderSequenceNumber);
+        let second = (send(8), Kafka::InvalidRecord);
+        for (sent, expected) in [first, second] {
+            let mut result = Err(BrokerError::ReusedSequence.into());
+            settle(&sequences, sent, true, &mut result);
+            let code = result.err().map(|refusal| refusal.code);
+            assert_eq!(code, Some(expected.code()));
+        }
+    }
 
     #[test]
     fn a_new_leader_reports_a_gap_only_when_the_batch_is_sent_again() {
