@@ -190,6 +190,10 @@ pub enum ReplicationError {
     /// The partition copies that of another cluster, and nothing else may change it. Nothing changed.
     #[error("the topic is a mirror, and is read-only until its link is promoted")]
     ReadOnlyMirror,
+    /// The batch is a retry, and a salvage has given up the original. Nothing changed; not retriable
+    /// with the same sequence number.
+    #[error("the batch is a retry, and a salvage has given up its records")]
+    SalvagedBatch,
 }
 
 impl ReplicationError {
@@ -207,7 +211,7 @@ impl ReplicationError {
             Self::NotEnoughReplicasAfterAppend { .. } => 20,
             Self::InvalidRequest(_) => 42,
             Self::ReadOnlyMirror => 44,
-            Self::OutOfOrderSequence { .. } => 45,
+            Self::OutOfOrderSequence { .. } | Self::SalvagedBatch => 45,
             Self::InvalidProducerEpoch { .. } => 47,
             Self::LogUnavailable { .. } | Self::OffsetsExhausted | Self::DiskFull => 56,
             Self::FencedLeaderEpoch { .. } => 74,
@@ -242,6 +246,7 @@ impl ReplicationError {
                 | Self::OffsetsExhausted
                 | Self::InvalidConfig { .. }
                 | Self::ReadOnlyMirror
+                | Self::SalvagedBatch
         )
     }
 

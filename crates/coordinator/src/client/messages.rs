@@ -156,7 +156,9 @@ impl Refusal {
 impl From<ReplicationError> for Refusal {
     fn from(error: ReplicationError) -> Self {
         match error {
-            ReplicationError::OutOfOrderSequence { .. } => Self::OutOfOrderSequence,
+            ReplicationError::OutOfOrderSequence { .. } | ReplicationError::SalvagedBatch => {
+                Self::OutOfOrderSequence
+            }
             ReplicationError::OffsetOutOfRange {
                 log_start, log_end, ..
             } => Self::OffsetOutOfRange { log_start, log_end },

@@ -150,10 +150,9 @@ pub enum BrokerError {
     /// The topic copies one of another cluster. Nothing changed.
     #[error("the topic is a mirror, and is read-only until its link is promoted")]
     ReadOnlyMirror,
-    /// The producer has used this sequence number before, and the partition cannot confirm that it
-    /// has the batch. Nothing changed.
-    #[error("the sequence number was used before, and the batch cannot be confirmed")]
-    ReusedSequence,
+    /// The batch is a retry, and a salvage has given up the original. Nothing changed.
+    #[error("the batch is a retry, and a salvage has given up its records")]
+    SalvagedBatch,
 }
 
 /// The general Kafka error of a transaction's error.
@@ -219,7 +218,7 @@ impl BrokerError {
             Self::Transaction(TransactionError::InvalidState),
             Self::TooManyOpenTransactions,
             Self::ReadOnlyMirror,
-            Self::ReusedSequence,
+            Self::SalvagedBatch,
         ]
     }
 
@@ -238,7 +237,7 @@ impl BrokerError {
             Self::Storage => Kafka::KafkaStorageError,
             Self::MessageTooLarge => Kafka::MessageTooLarge,
             Self::InvalidRecord => Kafka::InvalidRecord,
-            Self::OutOfOrderSequence | Self::ReusedSequence => Kafka::OutOfOrderSequenceNumber,
+            Self::OutOfOrderSequence | Self::SalvagedBatch => Kafka::OutOfOrderSequenceNumber,
             Self::DuplicateSequence => Kafka::DuplicateSequenceNumber,
             Self::InvalidProducerEpoch => Kafka::InvalidProducerEpoch,
             Self::UnknownProducerId => Kafka::UnknownProducerId,

@@ -14,7 +14,6 @@ use rivven_core_types::{PartitionState, ProposeError};
 
 use super::TopicFailure;
 use super::error::{BrokerError, CurrentLeader};
-use crate::resources::sequences::is_behind;
 
 /// The kind of admin operation that failed. For a few errors, Kafka's code depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,9 +60,6 @@ pub(crate) fn replication_error(
         E::NoLeader { .. } => BrokerError::LeaderNotAvailable,
         E::NotEnoughReplicas { .. } => BrokerError::NotEnoughReplicas,
         E::NotEnoughReplicasAfterAppend { .. } => BrokerError::NotEnoughReplicasAfterAppend,
-        E::OutOfOrderSequence { expected, found } if is_behind(*expected, *found) => {
-            BrokerError::ReusedSequence
-        }
         E::OutOfOrderSequence { .. } => BrokerError::OutOfOrderSequence,
         E::InvalidProducerEpoch { .. } => BrokerError::InvalidProducerEpoch,
         E::OffsetOutOfRange { .. } => BrokerError::OffsetOutOfRange,
@@ -79,6 +75,7 @@ pub(crate) fn replication_error(
         E::InvalidConfig { .. } => internal(error),
         E::Transaction(error) => BrokerError::Transaction(*error),
         E::TooManyOpenTransactions { .. } => BrokerError::TooManyOpenTransactions,
+        E::SalvagedBatch => BrokerError::SalvagedBatch,
         E::ReadOnlyMirror => BrokerError::ReadOnlyMirror,
         _ => internal(error),
     }

@@ -83,7 +83,7 @@ struct Table {
 }
 
 /// Whether `sequence` comes after `other`. Sequence numbers wrap from `i32::MAX` to 0.
-pub(crate) const fn is_behind(sequence: i32, other: i32) -> bool {
+const fn is_behind(sequence: i32, other: i32) -> bool {
     let ahead = sequence.wrapping_sub(other) & i32::MAX;
     ahead > 0 && ahead <= i32::MAX / 2
 }

@@ -254,17 +254,3 @@ fn reads_and_writes_get_only_codes_that_their_clients_handle() {
     assert_eq!(config.produce_code(), Kafka::KafkaStorageError.code());
     assert_eq!(config.fetch_code(false), Kafka::KafkaStorageError.code());
 }
-
-#[test]
-fn a_reused_sequence_number_differs_from_a_skipped_one() {
-    for (expected, found, error) in [
-        (4, 1, BrokerError::ReusedSequence),
-        (1, i32::MAX, BrokerError::ReusedSequence),
-        (1, 4, BrokerError::OutOfOrderSequence),
-        (i32::MAX, 1, BrokerError::OutOfOrderSequence),
-    ] {
-        let refusal = ReplicationError::OutOfOrderSequence { expected, found };
-        assert_eq!(replication_error(&refusal, None), error);
-        assert_eq!(error.produce_code(), Kafka::OutOfOrderSequenceNumber.code());
-    }
-}

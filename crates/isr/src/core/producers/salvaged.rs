@@ -1,10 +1,10 @@
-//! Corrects what a checkpoint says about batches that a salvage has given up since.
+//! What the producer table does about batches that a salvage has given up.
 
 use std::ops::{ControlFlow, Range};
 
 use rivven_core_types::{BatchHeader, Offset, ReplicaLog};
 
-use super::{ProducerTable, SequenceCheck};
+use super::{BATCHES_PER_PRODUCER, ProducerTable, RecentBatch, SequenceCheck};
 use crate::core::partition::PartitionReplica;
 use crate::error::ReplicationError;
 
@@ -16,19 +16,47 @@ impl PartitionReplica {
         knows_all: bool,
         log: &dyn ReplicaLog,
     ) -> Result<SequenceCheck, ReplicationError> {
-        let check = self.producers.check(header, knows_all)?;
-        if let SequenceCheck::Duplicate { base, .. } = check
-            && let Some((id, _, found)) = header.producer()
-            && salvaged_gap(log, base).is_some()
-        {
-            let expected = self.producers.next_sequence(id);
-            return Err(ReplicationError::OutOfOrderSequence { expected, found });
+        let check = self.producers.check(header, knows_all);
+        let is_lost = match check {
+            // The table comes from a checkpoint that still lists the batch.
+            Ok(SequenceCheck::Duplicate { base, .. }) => salvaged_gap(log, base).is_some(),
+            // The table was built from a log with a gap.
+            Err(ReplicationError::OutOfOrderSequence { .. }) => {
+                let has_gap = self.producers.transactions().salvaged_to > log.log_start();
+                has_gap && self.producers.has_skipped(header)
+            }
+            _ => false,
+        };
+        if is_lost {
+            return Err(ReplicationError::SalvagedBatch);
         }
-        Ok(check)
+        check
     }
 }
 
 impl ProducerTable {
+    /// Whether the table lists a later batch of the producer, and would list this one if it were stored.
+    fn has_skipped(&self, header: &BatchHeader) -> bool {
+        let Some((id, epoch, first)) = header.producer() else {
+            return false;
+        };
+        let producer = self.known().producers.get(&id);
+        let Some(producer) = producer.filter(|producer| producer.epoch == epoch) else {
+            return false;
+        };
+        let is_later = |batch: &RecentBatch| {
+            // Sequence numbers wrap from `i32::MAX` to 0.
+            let ahead = batch.first.wrapping_sub(first) & i32::MAX;
+            (1..=i32::MAX / 2).contains(&ahead)
+        };
+        match producer.batches.iter().position(is_later) {
+            // Later batches may have pushed it out of a full list.
+            Some(0) => producer.batches.len() < BATCHES_PER_PRODUCER,
+            Some(_) => true,
+            None => false,
+        }
+    }
+
     /// Lets the last stable offset pass each gap inside which an open transaction begins.
     /// That shows no record of the transaction, because a gap has none.
     pub(super) fn skip_salvaged(&mut self, log: &dyn ReplicaLog) {

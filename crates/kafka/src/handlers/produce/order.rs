@@ -18,9 +18,9 @@ pub(super) fn settle(
     let Err(refusal) = result else {
         return sequences.stored(sent);
     };
-    // A salvage may have given up this batch and kept a later one. The refusal must be final, because
-    // librdkafka counts a batch that awaits a retry as delivered when a later one succeeds.
-    if refusal.reuses_sequence {
+    // The salvage may have kept a later batch. This refusal must be final, because librdkafka counts
+    // a batch that awaits a retry as delivered when a later one succeeds.
+    if refusal.is_salvaged {
         // It retries after a sequence error, except for its earliest batch.
         if sent.place == Place::Later {
             refusal.code = Kafka::InvalidRecord.code();
@@ -76,7 +76,7 @@ mod tests {
         let first = (send(7), Kafka::OutOfOrderSequenceNumber);
         let second = (send(8), Kafka::InvalidRecord);
         for (sent, expected) in [first, second] {
-            let mut result = Err(BrokerError::ReusedSequence.into());
+            let mut result = Err(BrokerError::SalvagedBatch.into());
             settle(&sequences, sent, true, &mut result);
             let code = result.err().map(|refusal| refusal.code);
             assert_eq!(code, Some(expected.code()));

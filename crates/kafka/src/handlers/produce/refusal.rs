@@ -17,8 +17,8 @@ pub(super) struct Refusal {
     pub(super) leader: Option<CurrentLeader>,
     /// The indexes of the records that caused it (KIP-467).
     pub(super) records: Vec<i32>,
-    /// Whether the batch was refused with [`BrokerError::ReusedSequence`].
-    pub(super) reuses_sequence: bool,
+    /// Whether the batch was refused with [`BrokerError::SalvagedBatch`].
+    pub(super) is_salvaged: bool,
 }
 
 impl Refusal {
@@ -28,7 +28,7 @@ impl Refusal {
             message: message.into(),
             leader: None,
             records: Vec::new(),
-            reuses_sequence: false,
+            is_salvaged: false,
         }
     }
 }
@@ -57,7 +57,7 @@ impl From<BrokerError> for Refusal {
             message: StrBytes::from_string(error.to_string()),
             leader: error.current_leader(),
             records: Vec::new(),
-            reuses_sequence: error == BrokerError::ReusedSequence,
+            is_salvaged: error == BrokerError::SalvagedBatch,
         }
     }
 }
@@ -69,7 +69,7 @@ impl From<Refused> for Refusal {
             message: refused.message.into(),
             leader: None,
             records: Vec::new(),
-            reuses_sequence: false,
+            is_salvaged: false,
         }
     }
 }

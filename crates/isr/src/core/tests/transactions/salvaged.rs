@@ -1,4 +1,4 @@
-//! A log whose producer checkpoint lists batches that a salvage has given up since.
+//! Producers and transactions whose batches a salvage has given up.
 
 use super::*;
 
@@ -63,13 +63,40 @@ fn only_the_retry_of_a_batch_that_is_still_there_succeeds() {
     original.produce(&idempotent(1, 1), Acks::All);
     original.write(P, 0, 1);
     let mut node = salvaged(original);
-    let refusal = |expected, found| ReplicationError::OutOfOrderSequence { expected, found };
+    let refusal = Some(Err(ReplicationError::SalvagedBatch));
 
     let kept = node.produce(&idempotent(1, 0), Acks::All);
     assert_eq!(node.result(kept), Some(Ok(())));
     let lost = node.produce(&idempotent(1, 1), Acks::All);
-    assert_eq!(node.result(lost), Some(Err(refusal(2, 1))));
+    assert_eq!(node.result(lost), refusal);
     let lost_in_transaction = node.write(P, 0, 1);
-    assert_eq!(node.result(lost_in_transaction), Some(Err(refusal(1, 0))));
+    assert_eq!(node.result(lost_in_transaction), refusal);
     assert_eq!(node.log.log_end(), at(3));
+}
+
+#[test]
+fn without_a_checkpoint_only_a_batch_that_the_gap_explains_counts_as_salvaged() {
+    let gap = RecordBatch::salvaged(at(0), at(1)).unwrap();
+    let out_of_order = |expected, found| ReplicationError::OutOfOrderSequence { expected, found };
+    for (has_gap, stored, retried, error) in [
+        (true, &[1, 2][..], 0, ReplicationError::SalvagedBatch),
+        (true, &[0, 2, 3, 4, 5], 1, ReplicationError::SalvagedBatch),
+        (true, &[0, 1, 2, 3, 4, 5], 0, out_of_order(6, 0)),
+        (true, &[0, 1], 3, out_of_order(2, 3)),
+        (false, &[1, 2], 0, out_of_order(3, 0)),
+    ] {
+        let mut node = alone();
+        let epoch = node.core.record().leader_epoch;
+        if has_gap {
+            node.log.append_as_leader(epoch, &gap).unwrap();
+        }
+        for sequence in stored {
+            let batch = idempotent(1, *sequence);
+            node.log.append_as_leader(epoch, &batch).unwrap();
+        }
+        let mut node = node.crash(Offset::MAX);
+        node.lead_standalone();
+        let retry = node.produce(&idempotent(1, retried), Acks::All);
+        assert_eq!(node.result(retry), Some(Err(error)), "{stored:?}");
+    }
 }
