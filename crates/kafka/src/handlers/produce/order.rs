@@ -21,7 +21,7 @@ pub(super) fn settle(
     // The salvage may have kept a later batch. This refusal must be final, because librdkafka counts
     // a batch that awaits a retry as delivered when a later one succeeds.
     if refusal.is_salvaged {
-        // It retries after a sequence error, except for its earliest batch.
+        // librdkafka retries after a sequence error, except for its earliest batch.
         if sent.place == Place::Later {
             refusal.code = Kafka::InvalidRecord.code();
         }
@@ -68,7 +68,8 @@ mod tests {
     fn a_new_leader_refuses_the_retries_of_lost_batches_for_good() {
         let sequences = Sequences::default();
         let send = |sequence| {
-            let (id, epoch) = (ProducerId::new(1), ProducerEpoch::new(0));
+            let id = ProducerId::new(1);
+            let epoch = ProducerEpoch::new(0);
             let batch = BatchBuilder::new(0).producer(id, epoch, sequence);
             let batch = batch.record(0, None, None).build().unwrap();
             sequences.sent(0, batch.header()).unwrap()
