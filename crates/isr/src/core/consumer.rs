@@ -27,7 +27,10 @@ impl PartitionReplica {
         out: &mut Vec<Output>,
     ) -> Result<ReadResult, ReplicationError> {
         self.check_restored()?;
-        let limit = self.high_watermark;
+        // A follower's high watermark falls to that of a new leader. Reads must not end there: it
+        // can lie inside a transaction that has ended, and that this replica no longer tracks.
+        let high_watermark = self.high_watermark.max(self.committed.min(log.log_end()));
+        let limit = high_watermark;
         let end_known = if self.follows().is_some() && self.is_asked_as_follower(read, options) {
             self.check_read_replica(read, contact, view, log)?;
             read.offset <= limit
@@ -50,8 +53,8 @@ impl PartitionReplica {
             }
             self.high_watermark >= leader.epoch_start
         };
-        let mut response = ReadResult::new(log.log_start(), self.high_watermark);
-        response.last_stable_offset = self.last_stable_offset(log);
+        let mut response = ReadResult::new(log.log_start(), high_watermark);
+        response.last_stable_offset = self.stable_below(high_watermark, log);
         let is_isolated = options.isolation != IsolationLevel::ReadUncommitted;
         let limit = if is_isolated {
             response.last_stable_offset

@@ -106,15 +106,20 @@ impl PartitionReplica {
     /// The last stable offset: the high watermark or, if that is lower, the first offset of the
     /// oldest transaction without a committed marker. It is never below the log start.
     pub fn last_stable_offset(&self, log: &dyn ReplicaLog) -> Offset {
+        self.stable_below(self.high_watermark, log)
+    }
+
+    /// The last stable offset that goes with `high_watermark`.
+    pub(super) fn stable_below(&self, high_watermark: Offset, log: &dyn ReplicaLog) -> Offset {
         let first = match self.delay {
             Delay::Producers | Delay::Remote => Some(Offset::ZERO),
             Delay::None | Delay::Log => {
                 let transactions = self.producers.transactions();
-                transactions.first_unstable(self.high_watermark)
+                transactions.first_unstable(high_watermark)
             }
         };
-        first.map_or(self.high_watermark, |first| {
-            first.max(log.log_start()).min(self.high_watermark)
+        first.map_or(high_watermark, |first| {
+            first.max(log.log_start()).min(high_watermark)
         })
     }
 

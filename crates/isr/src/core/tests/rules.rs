@@ -442,6 +442,7 @@ fn a_new_leader_shows_no_end_before_it_knows_the_high_watermark() {
     let [a, mut b, mut c] = trio(Durability::Fsync, 2);
     assert_eq!(a.high_watermark(), at(2));
     b.core.high_watermark = at(1);
+    b.core.committed = at(1);
     let next = led_by(&record(Durability::Fsync), 2, &[2, 3]);
     b.apply(&next);
     let (log, out) = (&b.log, &mut b.out);

@@ -148,6 +148,45 @@ fn committed_reads_stop_at_the_last_stable_offset_on_every_replica() {
 }
 
 #[test]
+fn reads_do_not_end_inside_an_ended_transaction_after_a_leader_change() {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
+    a.write(P, 0, 1);
+    replicate(&mut a, &mut [&mut b, &mut c]);
+    a.mark(abort(P, 1));
+    a.flush();
+    // The marker is committed, and only the leader knows it.
+    for _ in 0..2 {
+        sync(&mut a, &mut b);
+        sync(&mut a, &mut c);
+    }
+    assert_eq!(a.high_watermark(), at(2));
+    assert_eq!(b.high_watermark(), at(1));
+    a.core.review_transactions(a.now);
+
+    let second = led_by(&record(Durability::Fsync), 2, &[1, 2, 3]);
+    a.apply(&second);
+    b.apply(&second);
+    sync(&mut b, &mut a);
+    sync(&mut b, &mut a);
+    assert_eq!(a.high_watermark(), at(1));
+    let as_follower = a.read_committed(0).unwrap();
+    assert_eq!(a.read_committed(2).unwrap().record_bytes(), 0);
+
+    a.apply(&led_by(&second, 1, &[1, 2, 3]));
+    let as_leader = a.read_committed(0).unwrap();
+    // Another leader may have committed more.
+    let at_the_end = a.read_committed(2);
+    assert_eq!(at_the_end, Err(ReplicationError::OffsetNotAvailable));
+
+    for read in [as_follower, as_leader] {
+        assert_eq!(read.high_watermark, at(2));
+        assert_eq!(read.last_stable_offset, at(2));
+        assert_eq!(read.bytes, a.log.contents());
+        assert_eq!(read.aborted_transactions.len(), 1);
+    }
+}
+
+#[test]
 fn a_new_leader_exposes_no_last_stable_offset_below_its_predecessors() {
     let [mut a, mut b, mut c] = trio(Durability::Fsync, 1);
     a.write(P, 0, 1);

@@ -52,6 +52,7 @@ fn the_last_stable_offset_is_never_inside_a_gap() {
 fn a_consumer_waits_while_the_high_watermark_is_inside_a_gap() {
     let mut node = with_transaction_in_gap();
     node.core.high_watermark = at(2);
+    node.core.committed = at(2);
     let read = node.read_committed(1).unwrap();
     assert_eq!((read.record_bytes(), read.has_more), (0, false));
 }
