@@ -2,6 +2,7 @@
 
 mod damage;
 mod loans;
+mod markers;
 mod model;
 mod node;
 

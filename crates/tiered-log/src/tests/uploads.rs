@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rivven_core_types::remote::Exported;
 use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumber};
 use rivven_core_types::{ProducerEpoch, ProducerId};
 
@@ -112,7 +113,9 @@ async fn the_late_markers_are_those_of_the_transactions_that_span_the_remote_end
             let producers = writer.seal(NOW, &bucket.entropy).unwrap().open_producers();
             let mut search = MarkerSearch::new(&known, producers, at(end));
             while let Some(offset) = search.wanted() {
-                search.take(&read(offset));
+                let mut exported = Exported::default();
+                exported.bytes = read(offset);
+                search.take(&exported).unwrap();
             }
             known = search.finish();
             let spanning = spans
@@ -126,4 +129,18 @@ async fn the_late_markers_are_those_of_the_transactions_that_span_the_remote_end
             );
         }
     }
+}
+
+#[test]
+fn a_marker_is_given_up_only_by_a_leader_that_knows_its_end() {
+    let id = ProducerId::new(7);
+    let mut search = MarkerSearch::new(&[], [id].into(), at(5));
+    let mut nothing = Exported::default();
+    assert!(search.take(&nothing).is_err());
+    assert_eq!(search.wanted(), Some(at(5)));
+
+    // The marker was lost with a damaged segment, and must not stop the uploads for ever.
+    nothing.end = Some(at(5));
+    search.take(&nothing).unwrap();
+    assert_eq!(search.wanted(), None);
 }

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use rivven_core_types::ProducerId;
+use rivven_core_types::remote::Exported;
 use rivven_core_types::transaction::Marker;
 
-use crate::{Bytes, LateMarker, Offset, object, split_stored_batches};
+use crate::obstacle::passing;
+use crate::{LateMarker, Obstacle, Offset, object, split_stored_batches};
 
 /// Reads a log from the end of an upload on, until it has a marker for each open transaction. They all exist,
 /// because an upload ends at or below the last stable offset.
@@ -35,8 +37,9 @@ impl MarkerSearch {
         (!self.wanted.is_empty()).then_some(self.next)
     }
 
-    /// Takes those batches. A read without any ends the search.
-    pub(crate) fn take(&mut self, bytes: &Bytes) {
+    /// Takes those batches. A read without any ends the search, if the leader knows its end.
+    pub(crate) fn take(&mut self, read: &Exported) -> Result<(), Obstacle> {
+        let bytes = &read.bytes;
         let asked = self.next;
         for (at, header) in object::batches(bytes) {
             self.next = header.end_offset().unwrap_or(self.next);
@@ -52,9 +55,18 @@ impl MarkerSearch {
                 self.found.push(LateMarker::new(marker, offset, epoch));
             }
         }
-        if self.next <= asked {
-            self.wanted.clear();
+        if self.next > asked {
+            return Ok(());
         }
+        // A new leader's high watermark can lag behind a marker that was committed earlier (KIP-207).
+        // Without that marker, the upload would not keep the outcome through an unclean election.
+        if read.end.is_none() {
+            return Err(passing(
+                "its new leader waits for its followers to confirm a transaction's marker",
+            ));
+        }
+        self.wanted.clear();
+        Ok(())
     }
 
     /// The markers, with the aborts first.

@@ -23,6 +23,8 @@ struct Topic {
     record: BucketPartition,
     local: Range<Offset>,
     batches: Vec<RecordBatch>,
+    /// Whether the high watermark may be below that of an earlier leader.
+    is_end_unknown: bool,
 }
 
 #[derive(Clone, Default)]
@@ -129,6 +131,7 @@ impl TestNode {
             record: BucketPartition::default(),
             local: Offset::ZERO..Offset::ZERO,
             batches: Vec::new(),
+            is_end_unknown: false,
         };
         self.modify(|state| drop(state.topics.insert(id, topic)));
         id
@@ -141,12 +144,23 @@ impl TestNode {
     /// Appends one record.
     pub(super) fn write(&self, name: &str) {
         let batch = BatchBuilder::new(0).record(0, None, Some(b"record"));
+        self.write_batch(name, &batch.build().unwrap());
+    }
+
+    /// Appends a batch of one record.
+    pub(super) fn write_batch(&self, name: &str, batch: &RecordBatch) {
         self.modify_topic(self.find(name).unwrap(), |topic| {
-            topic
-                .batches
-                .push(batch.build().unwrap().restamped(topic.local.end, EPOCH));
+            topic.batches.push(batch.restamped(topic.local.end, EPOCH));
             topic.local.end = topic.local.end.checked_add(1).unwrap();
         });
+    }
+
+    pub(super) fn remote_end(&self, id: TopicId) -> i64 {
+        self.get(id).unwrap().record.remote.end().get()
+    }
+
+    pub(super) fn set_end_unknown(&self, id: TopicId, is_unknown: bool) {
+        self.modify_topic(id, |topic| topic.is_end_unknown = is_unknown);
     }
 
     /// The offsets of the records that a consumer gets.
@@ -382,6 +396,7 @@ impl Logs for TestNode {
             let mut exported = Exported::default();
             exported.bytes = batches.flat_map(|it| it.bytes().clone()).collect();
             exported.local_start = topic.local.start;
+            exported.end = (!topic.is_end_unknown).then_some(topic.local.end);
             Ok(Some(exported))
         })
     }

@@ -200,7 +200,7 @@ impl Work {
             let mut request = self.request(from);
             request.to = Some(Offset::MAX);
             request.max_bytes = Writer::CHUNK_BYTES;
-            search.take(&bucket.export(self.id, request).await?.bytes);
+            search.take(&bucket.export(self.id, request).await?)?;
         }
         Ok(RemoteChange::ExtendWithMarkers(
             after,
