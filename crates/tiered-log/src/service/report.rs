@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rivven_core_types::LogIndex;
 use serde::{Deserialize, Serialize};
 
 use super::ports::Metadata;
@@ -33,6 +34,20 @@ pub(super) struct Reports {
     taken_at: MonoTime,
     /// The restore that their faults may concern.
     restore: Option<u64>,
+    /// The index of the metadata before the nodes were asked.
+    index: LogIndex,
+}
+
+impl Reports {
+    /// Whether they name damage whose records may have been given up or deleted since.
+    fn may_name_past_damage(&self, index: LogIndex) -> bool {
+        let mut problems = self.all.iter().flat_map(|report| &report.problems);
+        self.index != index && problems.any(is_damage)
+    }
+}
+
+const fn is_damage(problem: &BucketProblem) -> bool {
+    matches!(problem.kind, ProblemKind::Damage | ProblemKind::Unreadable)
 }
 
 /// The trend counts from the reading with the most room, which is when the disk began to fill.
@@ -141,8 +156,10 @@ impl Service<'_> {
     pub(super) async fn reports(self) -> Vec<Report> {
         let mut known = self.memory.reports.lock().await;
         let restore = self.unfinished_restore(&*self.node.metadata());
+        let index = self.node.metadata().index();
         if let Some(known) = &*known
             && known.restore == restore
+            && !known.may_name_past_damage(index)
             && self.node.now().since(known.taken_at) < REPORT_TIME
         {
             return known.all.clone();
@@ -156,6 +173,7 @@ impl Service<'_> {
             all: reports.clone(),
             taken_at: self.node.now(),
             restore,
+            index,
         });
         reports
     }
@@ -164,8 +182,6 @@ impl Service<'_> {
     pub(super) async fn unreadable_history(self) -> Option<String> {
         let reports = self.reports().await;
         let mut problems = reports.into_iter().flat_map(|report| report.problems);
-        let found =
-            problems.find(|it| matches!(it.kind, ProblemKind::Damage | ProblemKind::Unreadable));
-        found.map(|problem| problem.message)
+        problems.find(is_damage).map(|problem| problem.message)
     }
 }

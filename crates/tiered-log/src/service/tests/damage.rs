@@ -309,3 +309,24 @@ async fn a_skip_gives_up_no_object_that_was_just_put_back() {
         .unwrap();
     assert_eq!(hole.start.get()..hole.end.get(), 1..2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn damage_is_not_reported_once_its_records_are_gone() {
+    let store = Store::new();
+    let mut cluster = Cluster::start(&store, 1).await;
+    three_backups(&cluster, true).await;
+    store.harm(&store.names("/topics/")[1], Harm::Lose);
+    cluster.restart().await;
+    cluster.bucket().request_backup(false).await.unwrap();
+    cluster
+        .until(|it| problem(it, ProblemKind::Damage).is_some())
+        .await;
+
+    // No time passes, so the last round of reports is still recent.
+    cluster.node.delete("orders").await;
+    let status = cluster.status().await;
+    assert!(
+        problem(&status, ProblemKind::Damage).is_none(),
+        "{status:?}"
+    );
+}
