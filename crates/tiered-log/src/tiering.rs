@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rivven_core_types::LogConfig;
 
-pub(crate) use self::markers::MarkerSearch;
+pub(crate) use self::markers::{AWAITS_MARKER, MarkerSearch};
 use self::retry_window::RetryWindow;
 use crate::obstacle::passing;
 use crate::{
@@ -48,6 +48,8 @@ pub(crate) struct TieredLog {
 /// What a leader has to do in one turn.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Turn {
+    /// Whether the last upload was given up for a marker that the leader could not read yet.
+    pub(crate) awaits_marker: bool,
     /// The facts from which it was planned.
     pub(crate) log: TieredLog,
     /// A local offset whose object may be damaged. A turn that checks it does nothing else, and the local log
@@ -98,6 +100,7 @@ impl Memo {
         let to = log.stable.unwrap_or(from);
         let mut turn = Turn {
             pending_bytes: planner::estimate(from..to, log.local.clone(), log.local_bytes),
+            awaits_marker: self.error.as_deref() == Some(AWAITS_MARKER),
             ..Turn::default()
         };
         self.is_in_doubt |= log.is_bucket_unknown;

@@ -9,6 +9,10 @@ use rivven_core_types::transaction::Marker;
 use crate::obstacle::passing;
 use crate::{LateMarker, Obstacle, Offset, object, split_stored_batches};
 
+/// Why an upload waits while its leader cannot read a marker.
+pub(crate) const AWAITS_MARKER: &str =
+    "its new leader cannot confirm a transaction's marker until enough replicas are in sync";
+
 /// Reads a log from the end of an upload on, until it has a marker for each open transaction. They all exist,
 /// because an upload ends at or below the last stable offset.
 #[derive(Debug)]
@@ -61,9 +65,7 @@ impl MarkerSearch {
         // A new leader's high watermark can lag behind a marker that was committed earlier (KIP-207).
         // Without that marker, the upload would not keep the outcome through an unclean election.
         if read.end.is_none() {
-            return Err(passing(
-                "its new leader waits for its followers to confirm a transaction's marker",
-            ));
+            return Err(passing(AWAITS_MARKER));
         }
         self.wanted.clear();
         Ok(())

@@ -10,7 +10,8 @@ const PATIENCE_SECS: u64 = 1_000;
 
 #[tokio::test(start_paused = true)]
 async fn an_upload_waits_for_a_marker_above_a_lagging_high_watermark() {
-    let cluster = Cluster::start(&Store::new(), 1).await;
+    let store = Store::new();
+    let cluster = Cluster::start(&store, 1).await;
     let node = &cluster.node;
     let topic = node.create("orders", true);
     let producer = Producer::new(ProducerId::new(7), ProducerEpoch::new(0));
@@ -22,6 +23,8 @@ async fn an_upload_waits_for_a_marker_above_a_lagging_high_watermark() {
     node.write_batch("orders", &batch.build().unwrap());
     pass(PATIENCE_SECS).await;
     assert_eq!(node.remote_end(topic), 0);
+    let written = store.names("/topics/");
+    assert!(written.len() <= 1, "{written:?}");
     let problems = format!("{:?}", cluster.status().await.problems);
     assert!(problems.contains("transaction's marker"), "{problems}");
 

@@ -6,7 +6,7 @@ use crate::obstacle::passing;
 use crate::service::copying::{self, Copied, Copy};
 use crate::service::ports::{ExportRequest, Exported, RemoteChange};
 use crate::service::{Bucket, Result};
-use crate::tiering::{MarkerSearch, Turn};
+use crate::tiering::{AWAITS_MARKER, MarkerSearch, Turn};
 use crate::{BoxFuture, LeaderEpoch, Offset, PartitionId, Retained, Retention, Writer, planner};
 
 pub(super) struct Work {
@@ -73,6 +73,10 @@ impl Work {
         let local_start = match bucket.logs.export(self.id, request).await? {
             Some(local) if local.diverges => {
                 return Err(passing("the leader's log differs from the bucket's"));
+            }
+            // Another attempt would end in the same way, and leave another unused object.
+            Some(local) if self.turn.awaits_marker && local.end.is_none() => {
+                return Err(passing(AWAITS_MARKER));
             }
             Some(local) => local.local_start,
             None if suspect.is_none() => return Ok(None),
