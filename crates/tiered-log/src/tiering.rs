@@ -48,7 +48,7 @@ pub(crate) struct TieredLog {
 /// What a leader has to do in one turn.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Turn {
-    /// Whether the last upload was given up for a marker that the leader could not read yet.
+    /// Whether uploads wait for a marker that the leader cannot read yet. The turn updates it.
     pub(crate) awaits_marker: bool,
     /// The facts from which it was planned.
     pub(crate) log: TieredLog,
@@ -75,6 +75,8 @@ pub(crate) struct Memo {
     retained: Option<Retained>,
     /// Whether the bucket has been unknown since the objects of the local records were last checked.
     is_in_doubt: bool,
+    /// [`Turn::awaits_marker`] after the last turn.
+    awaits_marker: bool,
     tried_at: MonoTime,
     error: Option<String>,
 }
@@ -100,7 +102,7 @@ impl Memo {
         let to = log.stable.unwrap_or(from);
         let mut turn = Turn {
             pending_bytes: planner::estimate(from..to, log.local.clone(), log.local_bytes),
-            awaits_marker: self.error.as_deref() == Some(AWAITS_MARKER),
+            awaits_marker: self.awaits_marker,
             ..Turn::default()
         };
         self.is_in_doubt |= log.is_bucket_unknown;
@@ -191,6 +193,7 @@ impl Memo {
         now: MonoTime,
     ) {
         self.is_in_doubt &= turn.suspect.is_none() || error.is_some();
+        self.awaits_marker = turn.awaits_marker;
         self.retained = retained.or(self.retained);
         self.tried_at = now;
         self.error = error;

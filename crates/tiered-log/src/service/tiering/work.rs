@@ -24,7 +24,7 @@ pub(super) struct Outcome {
 
 impl Work {
     /// A failure of one of the two parts does not stop the other.
-    pub(super) fn run(self, bucket: Bucket<'_>) -> BoxFuture<'_, Outcome> {
+    pub(super) fn run(mut self, bucket: Bucket<'_>) -> BoxFuture<'_, Outcome> {
         Box::pin(async move {
             let uploaded = self.upload(bucket).await;
             let expired = self.expire(bucket).await;
@@ -62,9 +62,10 @@ impl Work {
         Ok(is_current.then_some(retained))
     }
 
-    async fn upload(&self, bucket: Bucket<'_>) -> Result<Option<RemoteChange>> {
-        let Turn { log, suspect, .. } = &self.turn;
-        let Some(due_to) = self.turn.due_to.or(*suspect) else {
+    async fn upload(&mut self, bucket: Bucket<'_>) -> Result<Option<RemoteChange>> {
+        let log = &self.turn.log;
+        let suspect = self.turn.suspect;
+        let Some(due_to) = self.turn.due_to.or(suspect) else {
             return Ok(None);
         };
         let last = log.remote.chains.last();
@@ -82,8 +83,9 @@ impl Work {
             None if suspect.is_none() => return Ok(None),
             None => return Err(passing("its new leader cannot check its copy yet")),
         };
+        self.turn.awaits_marker = false;
         if let Some(suspect) = suspect {
-            return Box::pin(self.repair(bucket, local_start, *suspect)).await;
+            return Box::pin(self.repair(bucket, local_start, suspect)).await;
         }
         if log.stable.is_none() {
             // Retention has deleted local records, and the remote ones are older.
@@ -186,7 +188,11 @@ impl Work {
     }
 
     /// The change that commits a longer chain, with the markers of the transactions that are open at its end.
-    async fn extension(&self, bucket: Bucket<'_>, (chain, open): Copied) -> Result<RemoteChange> {
+    async fn extension(
+        &mut self,
+        bucket: Bucket<'_>,
+        (chain, open): Copied,
+    ) -> Result<RemoteChange> {
         let after = self
             .turn
             .log
@@ -204,7 +210,11 @@ impl Work {
             let mut request = self.request(from);
             request.to = Some(Offset::MAX);
             request.max_bytes = Writer::CHUNK_BYTES;
-            search.take(&bucket.export(self.id, request).await?)?;
+            let read = bucket.export(self.id, request).await?;
+            if let Err(wait) = search.take(&read) {
+                self.turn.awaits_marker = true;
+                return Err(wait);
+            }
         }
         Ok(RemoteChange::ExtendWithMarkers(
             after,
