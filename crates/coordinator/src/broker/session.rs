@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rivven_core_types::watch;
 use rivven_core_types::{
-    Clock, Gather as _, Incarnation, LogDirId, NodeInfo, NodeName, PartitionId, PeerRpc,
-    RaftNodeId, RpcError,
+    Clock, FencedState, Gather as _, Incarnation, LogDirId, NodeInfo, NodeName, PartitionId,
+    PeerRpc, RaftNodeId, RpcError,
 };
 use rivven_isr::{LocalBroker, ReplicationManager};
 use rivven_metadata::{ClusterState, Command, CommandResult, LevelRange, Registration};
@@ -271,7 +271,12 @@ impl BrokerSession {
             let pause = match self.heartbeat(local, fault.is_none(), &report).await {
                 HeartbeatOutcome::Alive { fenced, may_stop } => {
                     session_ends = sent + self.config.timeout;
-                    replication.controller_contact(session_ends);
+                    // Until it has applied its fencing, this broker acts as the leader of
+                    // partitions that have a new one.
+                    let is_outdated = fenced && self.seems_active(local);
+                    if !is_outdated {
+                        replication.controller_contact(session_ends);
+                    }
                     self.update_status(|status| {
                         (status.fenced, status.may_stop) = (fenced, may_stop);
                         status.is_lost = false;
@@ -305,6 +310,13 @@ impl BrokerSession {
             };
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// Whether this node's own metadata lets the broker lead partitions.
+    fn seems_active(&self, local: LocalBroker) -> bool {
+        let state = self.state.current();
+        let record = state.broker(local.id);
+        record.is_some_and(|it| matches!(it.state, FencedState::Active | FencedState::ShuttingDown))
     }
 
     fn update_status(&self, update: impl FnOnce(&mut SessionStatus)) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, FencedState, MonoTime, NodeEpoch, NodeName};
+use rivven_core_types::{BrokerId, FencedState, LogIndex, MonoTime, NodeEpoch, NodeName};
 use rivven_metadata::{BrokerRecord, ClusterState, Command};
 
 use crate::config::SessionConfig;
@@ -22,6 +22,8 @@ struct Contact {
     at: MonoTime,
     disk_healthy: bool,
     wants_shutdown: bool,
+    /// While the broker is fenced: the index of the metadata that it must apply before it is unfenced.
+    catch_up_to: Option<LogIndex>,
     caught_up: bool,
 }
 
@@ -57,14 +59,14 @@ impl Sessions {
         let Some(record) = current else {
             return HeartbeatReply::StaleEpoch;
         };
+        let catch_up_to = self.catch_up_to(now, record, state);
         let contact = Contact {
             node_epoch: request.node_epoch,
             at: now,
             disk_healthy: request.disk_healthy,
             wants_shutdown: request.wants_shutdown,
-            // A broker may lead only once it has applied the metadata up to its own registration.
-            caught_up: i64::try_from(request.applied.get())
-                .is_ok_and(|applied| applied >= record.node_epoch.get()),
+            catch_up_to,
+            caught_up: catch_up_to.is_some_and(|index| request.applied >= index),
         };
         self.contacts.insert(request.broker, contact);
         let may_stop = record.state != FencedState::Active
@@ -75,6 +77,29 @@ impl Sessions {
             fenced: matches!(record.state, FencedState::Fenced | FencedState::Removed),
             may_stop,
         }
+    }
+
+    /// A fenced broker must apply the entry that has registered or fenced it, or it would lead on old
+    /// metadata. The index at its first heartbeat covers that entry. It stays fixed, so that a slow
+    /// broker can reach it.
+    fn catch_up_to(
+        &self,
+        now: MonoTime,
+        record: &BrokerRecord,
+        state: &ClusterState,
+    ) -> Option<LogIndex> {
+        if record.state != FencedState::Fenced {
+            return None;
+        }
+        let shortest_timeout = self.config.heartbeat_interval * MISSED_BEFORE_SWIM_COUNTS;
+        let is_same_fencing = |last: &&Contact| {
+            // A broker that had caught up may have been unfenced, and fenced again for its silence.
+            let may_be_fenced_again = last.caught_up && now.since(last.at) > shortest_timeout;
+            last.node_epoch == record.node_epoch && !may_be_fenced_again
+        };
+        let last = self.contacts.get(&record.id).filter(is_same_fencing);
+        let fixed = last.and_then(|last| last.catch_up_to);
+        Some(fixed.unwrap_or_else(|| state.applied()))
     }
 
     /// The commands that fence, unfence or start shutting down brokers and are due now. `dead`
@@ -138,7 +163,6 @@ impl Sessions {
 mod tests {
     use super::*;
     use crate::tests::builds::Builds;
-    use rivven_core_types::LogIndex;
 
     const CONFIG: SessionConfig = SessionConfig {
         timeout: Duration::from_secs(3),
@@ -225,6 +249,33 @@ mod tests {
             world.due(&sessions, 0, false)[..],
             [Command::UnfenceBroker { .. }]
         ));
+    }
+
+    #[test]
+    fn a_fenced_broker_is_unfenced_only_once_it_has_applied_its_fencing() {
+        // It is fenced right after it was unfenced, without a heartbeat in between.
+        let (mut world, mut sessions) = World::active();
+        let before = world.heartbeat();
+        let fence = world.due(&sessions, 3_001, false).remove(0);
+        world.apply(&fence);
+        let after = world.heartbeat();
+        sessions.heartbeat(at(4_000), &name(), &before, world.state());
+        assert_eq!(world.due(&sessions, 4_000, false), []);
+
+        // Later entries do not move the goal, however far apart its heartbeats are.
+        world.0.register(2, 1, 1);
+        sessions.heartbeat(at(5_000), &name(), &after, world.state());
+        let due = world.due(&sessions, 5_000, false);
+        assert!(matches!(due[..], [Command::UnfenceBroker { .. }]));
+    }
+
+    #[test]
+    fn a_heartbeat_from_before_the_fencing_does_not_unfence() {
+        let (mut world, mut sessions) = World::active();
+        let fence = world.due(&sessions, 3_001, false).remove(0);
+        sessions.heartbeat(at(3_002), &name(), &world.heartbeat(), world.state());
+        world.apply(&fence);
+        assert_eq!(world.due(&sessions, 3_003, false), []);
     }
 
     #[test]
