@@ -10,6 +10,7 @@ pub(crate) mod health;
 mod incidents;
 mod isolation;
 pub(crate) mod jobs;
+mod leadership;
 pub(crate) mod lifecycle;
 mod readiness;
 pub(crate) mod secret_reload;
@@ -93,6 +94,7 @@ pub(crate) struct Inner {
     pub(crate) boot_id: u64,
     pub(crate) extensions: Extensions,
     pub(crate) session: watch::Sender<SessionStatus>,
+    pub(crate) next_barrier: leadership::NextBarrier,
     pub(crate) announcements: Announcements,
     pub(crate) stop_intent: std::sync::Mutex<stop_turn::Intent>,
     pub(crate) lifecycle: Lifecycle,

@@ -239,6 +239,7 @@ impl ClusterCoordinator {
             boot_id,
             extensions: Extensions::default(),
             session,
+            next_barrier: Default::default(),
             announcements: Announcements::default(),
             stop_intent: Default::default(),
             lifecycle: Lifecycle::new(&context.ports),

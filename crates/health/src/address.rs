@@ -189,7 +189,8 @@ async fn leads_elsewhere(node: &ClusterCoordinator, stream: &mut TcpStream) -> O
     let before = epoch()?;
     let name = state.topic_by_id(&id.topic)?.name.to_string();
     let index = i32::try_from(id.index.get()).ok()?;
-    let request = requests::list_offsets(&name, &[index], requests::LATEST);
+    // This node too would refuse the latest offset, if it could not reach a majority of the voters.
+    let request = requests::list_offsets(&name, &[index], requests::EARLIEST);
     let response = call(stream, &request, LIST_OFFSETS_VERSION).await?;
     let code = response.topics.first()?.partitions.first()?.error_code;
     (epoch()? == before).then_some(code == ResponseError::NotLeaderOrFollower.code())

@@ -12,6 +12,7 @@ mod disks;
 mod failed_syncs;
 mod isolation;
 mod jepsen;
+mod latest_offsets;
 mod lost_quorum;
 mod restores;
 mod slow_links;

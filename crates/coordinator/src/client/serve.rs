@@ -187,27 +187,39 @@ pub(super) async fn offsets(
     partitions: &[FetchFrom],
     timestamp: Option<i64>,
 ) -> OffsetsReply {
-    let look_up = |from: FetchFrom| async move {
-        let replication = client.node.replication();
-        let replication = replication.ok_or_else(|| Refusal::retry(NOT_REGISTERED))?;
-        let find = |target| {
-            let request = OffsetRequest::new(target).with_leader_epoch(Some(from.leader_epoch));
-            replication.find_offset(from.partition, request.with_isolation(client.isolation))
-        };
-        let at_timestamp = match timestamp {
-            Some(timestamp) => find(OffsetTarget::Timestamp(timestamp)).await?,
-            None => None,
-        };
-        let start = find(OffsetTarget::Earliest).await?;
-        let range = start.zip(find(OffsetTarget::Latest).await?);
-        let (start, end) = range.ok_or_else(|| Refusal::retry("the log has no offsets yet"))?;
-        Ok(PartitionOffsets {
-            log_start: start.offset,
-            end: end.offset,
-            at_timestamp: at_timestamp.map(|found| found.offset),
-        })
+    let look_up = |from: FetchFrom| {
+        let confirmed = client.node.confirm_leader(from.partition);
+        async move {
+            confirmed.await?;
+            offsets_of(client, from, timestamp).await
+        }
     };
     join_all(partitions.iter().copied().map(look_up)).await
+}
+
+async fn offsets_of(
+    client: &Client,
+    from: FetchFrom,
+    timestamp: Option<i64>,
+) -> Result<PartitionOffsets, Refusal> {
+    let replication = client.node.replication();
+    let replication = replication.ok_or_else(|| Refusal::retry(NOT_REGISTERED))?;
+    let find = |target| {
+        let request = OffsetRequest::new(target).with_leader_epoch(Some(from.leader_epoch));
+        replication.find_offset(from.partition, request.with_isolation(client.isolation))
+    };
+    let at_timestamp = match timestamp {
+        Some(timestamp) => find(OffsetTarget::Timestamp(timestamp)).await?,
+        None => None,
+    };
+    let start = find(OffsetTarget::Earliest).await?;
+    let range = start.zip(find(OffsetTarget::Latest).await?);
+    let (start, end) = range.ok_or_else(|| Refusal::retry("the log has no offsets yet"))?;
+    Ok(PartitionOffsets {
+        log_start: start.offset,
+        end: end.offset,
+        at_timestamp: at_timestamp.map(|found| found.offset),
+    })
 }
 
 /// Handles `CLIENT_PRODUCE` and `CLIENT_TRANSACTIONAL_PRODUCE`.

@@ -53,8 +53,19 @@ impl CoordinatorBroker {
             request.target,
             OffsetTarget::MaxTimestamp | OffsetTarget::Timestamp(_)
         );
+        // A deposed leader would report an end below records that its successor has acknowledged.
+        let needs_end = matches!(
+            request.target,
+            OffsetTarget::Latest | OffsetTarget::MaxTimestamp
+        );
+        let confirmed = needs_end.then(|| coordinator.confirm_leader(partition));
         Box::pin(async move {
             let replication = replication?;
+            if let Some(confirmed) = confirmed
+                && let Err(error) = confirmed.await
+            {
+                return Err(partition_error(&error, partition, &coordinator));
+            }
             let mut found = replication.find_offset(partition, request).await;
             if has_timestamp && let Ok(Some(near)) = found {
                 let timestamp = match request.target {
