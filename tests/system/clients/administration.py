@@ -82,8 +82,9 @@ assert producer.flush(LIMIT_SECONDS) == 0
 consumer = Consumer({"bootstrap.servers": brokers, "group.id": "unused"})
 low, high = consumer.get_watermark_offsets(TopicPartition(topic, 0), timeout=10)
 assert high == 400, (low, high)
-deleted = only(admin.delete_records([TopicPartition(topic, 0, low + 10)]))
-assert deleted.low_watermark == low + 10, deleted.low_watermark
+# Retention may run meanwhile, but it keeps about the last hundred records.
+deleted = only(admin.delete_records([TopicPartition(topic, 0, 350)]))
+assert deleted.low_watermark == 350, deleted.low_watermark
 try:
     only(admin.delete_records([TopicPartition(topic, 0, 1000)]))
     sys.exit("records beyond the end were deleted")
