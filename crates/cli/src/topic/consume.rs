@@ -335,7 +335,8 @@ fn assign(
     if args.until_end && !held.is_empty() {
         console.note(&format!(
             "note: reading stops at the last stable offset of {}; `rivven-node transaction describe \
-             --topic {topic}` shows the open transactions",
+             --topic {topic}` shows the open transactions. One that has ended holds that offset until \
+             the replicas have its marker, and `rivven-node status` shows which are missing",
             some_of(&held)
         ));
     }
