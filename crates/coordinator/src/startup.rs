@@ -415,6 +415,7 @@ impl ClusterCoordinator {
             controller,
             inner.lifecycle.leaving_flag(),
             inner.session.clone(),
+            inner.replicas.watch_feed(),
         );
         let local = registration::register(inner, &session, &inventory, &logs).await?;
         let authority = Arc::new(inner.transactions.clone());

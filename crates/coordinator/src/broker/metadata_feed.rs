@@ -8,8 +8,8 @@ use std::time::Duration;
 use rivven_core_types::watch;
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BoxFuture, BrokerId,
-    Gather as _, LogIndex, NodeEpoch, NodeName, Offset, PartitionId, PartitionState, RecoveryState,
-    TopicId,
+    FencedState, Gather as _, LogIndex, NodeEpoch, NodeName, Offset, PartitionId, PartitionState,
+    RecoveryState, TopicId,
 };
 use rivven_isr::{
     ControllerError, Demotions, LocalBroker, MetadataUpdate, MirrorRole, PartitionController,
@@ -140,9 +140,16 @@ pub(crate) struct FeedProgress {
     applied: Option<LogIndex>,
     /// The topics with new partitions that have not been passed to the replication manager yet.
     incomplete: BTreeSet<TopicId>,
+    /// Whether that metadata lets this broker lead partitions.
+    may_lead: bool,
 }
 
 impl FeedProgress {
+    /// The log index of the replicas' metadata, unless that shows this broker as fenced.
+    pub(super) fn unfenced_at(&self) -> Option<LogIndex> {
+        self.applied.filter(|_| self.may_lead)
+    }
+
     /// Whether the replication manager has been given all local replicas of `topic` as of the
     /// metadata log index `index`.
     pub(crate) fn covers(&self, topic: TopicId, index: LogIndex) -> bool {
@@ -219,6 +226,7 @@ pub(super) async fn feed(
                     progress.send_replace(FeedProgress {
                         applied: Some(current.applied()),
                         incomplete: deferred.iter().map(|id| id.topic).gather(),
+                        may_lead: may_lead(local.id, &current),
                     });
                     applied = Some((local, current));
                     pause = (!deferred.is_empty()).then(|| started.elapsed() * STEP_PAUSE_FACTOR);
@@ -269,6 +277,11 @@ fn report_unclean_elections(
             );
         }
     }
+}
+
+fn may_lead(broker: BrokerId, state: &ClusterState) -> bool {
+    let record = state.broker(broker);
+    record.is_some_and(|it| matches!(it.state, FencedState::Active | FencedState::ShuttingDown))
 }
 
 fn is_current(local: LocalBroker, state: &ClusterState) -> bool {

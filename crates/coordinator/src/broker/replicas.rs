@@ -162,6 +162,10 @@ impl Replicas {
         self.manager.get()
     }
 
+    pub(crate) fn watch_feed(&self) -> watch::Receiver<FeedProgress> {
+        self.feed_progress.subscribe()
+    }
+
     /// Waits until this node has opened its replicas of `topic` as of the metadata log index
     /// `index`.
     pub(crate) async fn wait_until_opened(&self, topic: TopicId, index: LogIndex) {

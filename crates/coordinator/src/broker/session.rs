@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use rivven_core_types::watch;
 use rivven_core_types::{
-    Clock, FencedState, Gather as _, Incarnation, LogDirId, NodeInfo, NodeName, PartitionId,
-    PeerRpc, RaftNodeId, RpcError,
+    Clock, Gather as _, Incarnation, LogDirId, NodeInfo, NodeName, PartitionId, PeerRpc,
+    RaftNodeId, RpcError,
 };
 use rivven_isr::{LocalBroker, ReplicationManager};
 use rivven_metadata::{ClusterState, Command, CommandResult, LevelRange, Registration};
 use rivven_raft_store::{RaftHandle, RaftState};
 
 use crate::backoff::Backoff;
+use crate::broker::metadata_feed::FeedProgress;
 use crate::broker::storage_fault::{FaultLog, StorageFault};
 use crate::broker::{conflicts, partition_events};
 use crate::config::SessionConfig;
@@ -103,6 +104,7 @@ pub(crate) struct BrokerSession {
     stopping: Arc<AtomicBool>,
     local: watch::Sender<Option<LocalBroker>>,
     status: watch::Sender<SessionStatus>,
+    feed: watch::Receiver<FeedProgress>,
 }
 
 enum HeartbeatOutcome {
@@ -118,6 +120,7 @@ impl BrokerSession {
         controller: Arc<Controller>,
         stopping: Arc<AtomicBool>,
         status: watch::Sender<SessionStatus>,
+        feed: watch::Receiver<FeedProgress>,
     ) -> Self {
         Self {
             info: context.config.node.clone(),
@@ -138,6 +141,7 @@ impl BrokerSession {
             stopping,
             local: watch::Sender::new(None),
             status,
+            feed,
         }
     }
 
@@ -271,9 +275,9 @@ impl BrokerSession {
             let pause = match self.heartbeat(local, fault.is_none(), &report).await {
                 HeartbeatOutcome::Alive { fenced, may_stop } => {
                     session_ends = sent + self.config.timeout;
-                    // Until it has applied its fencing, this broker acts as the leader of
-                    // partitions that have a new one.
-                    let is_outdated = fenced && self.seems_active(local);
+                    // Until the replicas learn of the fencing, they act as the leaders of
+                    // partitions that have new ones.
+                    let is_outdated = fenced && self.feed.borrow().unfenced_at().is_some();
                     if !is_outdated {
                         replication.controller_contact(session_ends);
                     }
@@ -312,13 +316,6 @@ impl BrokerSession {
         }
     }
 
-    /// Whether this node's own metadata lets the broker lead partitions.
-    fn seems_active(&self, local: LocalBroker) -> bool {
-        let state = self.state.current();
-        let record = state.broker(local.id);
-        record.is_some_and(|it| matches!(it.state, FencedState::Active | FencedState::ShuttingDown))
-    }
-
     fn update_status(&self, update: impl FnOnce(&mut SessionStatus)) {
         self.status.send_if_modified(|status| {
             let before = *status;
@@ -333,10 +330,12 @@ impl BrokerSession {
         disk_healthy: bool,
         sizes: &SizeReport,
     ) -> HeartbeatOutcome {
+        // The controller must not unfence this broker before its replicas know that it was fenced.
+        let unfenced_at = self.feed.borrow().unfenced_at();
         let request = HeartbeatRequest {
             broker: local.id,
             node_epoch: local.node_epoch,
-            applied: self.state.current().applied(),
+            applied: unfenced_at.unwrap_or_else(|| self.state.current().applied()),
             disk_healthy,
             wants_shutdown: self.stopping.load(Ordering::Relaxed),
         };
