@@ -1,7 +1,8 @@
 //! A deposed leader must not report a latest offset below a record that its successor has acknowledged.
 
-use rivven_isr::{OffsetRequest, OffsetTarget};
+use rivven_isr::{OffsetRequest, OffsetTarget, ReplicaRole};
 use rivven_kafka::{CoordinatorBroker, PartitionReader as _};
+use tokio::task::JoinSet;
 
 use super::*;
 
@@ -75,25 +76,55 @@ async fn clients_get_no_latest_offset_from_a_leader_that_was_fenced_during_its_s
     assert_eq!(ends, [2]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_returning_leader_has_no_session_until_it_has_applied_its_fencing() {
-    let (cluster, partition, old) = deposed(2).await;
+/// Lets a deposed leader return on a slow disk, and checks its lookups. Returns whether a heartbeat
+/// got through while its replica still led.
+async fn return_slowly(seed: u64) -> bool {
+    let (cluster, partition, old) = deposed(seed).await;
     let node = cluster.nodes[old].coordinator.clone().unwrap();
     assert!(cluster.wait(LIMIT, |_| node.session().is_lost).await);
 
-    // Its heartbeats get through long before it has stored the metadata that it has missed.
     cluster.nodes[old].slow_disk(2_000);
     cluster.network.restore_links();
-    let own = node.session().local.unwrap().id;
-    let seems_to_lead = || node.cluster_state().partition(&partition).unwrap().leader == Some(own);
+    let replication = node.replication().unwrap();
+    let mut lookups = JoinSet::new();
     let mut was_heard = false;
-    while seems_to_lead() {
-        was_heard |= !node.session().is_lost;
-        assert_eq!(replica_end(&node, partition).await, None);
+    for _ in 0..1_000 {
+        let leads = replication.status(partition).unwrap().role == ReplicaRole::Leader;
+        was_heard |= leads && !node.session().is_lost;
+        let node = node.clone();
+        lookups.spawn(async move { replica_end(&node, partition).await });
         cluster.wait(STEP, |_| false).await;
     }
-    assert!(was_heard, "the scene needs a heartbeat on old metadata");
-
     cluster.nodes[old].slow_disk(0);
+    assert!(!lookups.join_all().await.contains(&Some(1)), "seed {seed}");
     assert!(cluster.wait(LIMIT, all_active).await);
+    was_heard
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_returning_leader_has_no_session_until_its_replicas_know_of_its_fencing() {
+    let mut was_heard = false;
+    for seed in 1..=5 {
+        was_heard |= return_slowly(seed).await;
+    }
+    assert!(was_heard, "the scene needs a heartbeat on old metadata");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_controller_delays_the_latest_offset_only_until_it_has_a_successor() {
+    let (cluster, partitions) = formed(3).await;
+    let controller = cluster.controller().unwrap();
+    for partition in &partitions {
+        write(&cluster, *partition, 0, "first").await;
+    }
+    let node = cluster.running().nth((controller + 1) % 3).unwrap();
+    let own = node.session().local.unwrap().id;
+    let state = node.cluster_state();
+    let is_led = |id: &&PartitionId| state.partition(id).unwrap().leader == Some(own);
+    let partition = *partitions.iter().find(is_led).unwrap();
+
+    cluster.network.pause(cluster.nodes[controller].address);
+    let latest = OffsetRequest::new(OffsetTarget::Latest);
+    let found = CoordinatorBroker::new(node.clone()).find_offset(partition, latest);
+    assert_eq!(found.await.unwrap().unwrap().offset.get(), 1);
 }

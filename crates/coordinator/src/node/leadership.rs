@@ -46,11 +46,22 @@ async fn pass(next: Weak<Mutex<Option<Barrier>>>, raft: RaftHandle, deadline: Du
         *lock(&next) = None;
     }
     let attempts = async {
-        while raft.read_barrier(deadline).await.is_err() {
+        while !attempt(&raft, deadline).await {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     };
     tokio::time::timeout(deadline, attempts).await.is_ok()
+}
+
+/// Gives up once Raft has another leader, so that a hung controller does not use up the deadline.
+async fn attempt(raft: &RaftHandle, deadline: Duration) -> bool {
+    let mut status = raft.watch_status();
+    let asked = status.borrow().leader.clone();
+    tokio::select! {
+        biased;
+        passed = raft.read_barrier(deadline) => passed.is_ok(),
+        _ = status.wait_for(|now| now.leader != asked) => false,
+    }
 }
 
 impl ClusterCoordinator {
