@@ -130,12 +130,13 @@ async fn burst_partition(ctx: &RunContext, n: usize) -> Option<PartitionId> {
     Some(PartitionId::new(created.ok()?.ok()?, 0))
 }
 
-/// The nodes whose space a drain or a rebalance waits for after the faults, as the controller reports them.
+/// The nodes whose space a drain, a rebalance or a reassignment waits for after the faults, as the controller reports them.
 async fn holding_up_moves(ctx: &RunContext) -> Vec<usize> {
     let running = ctx.running();
     let has_goal = |node: &&Node| {
         let status = node.coordinator.placement_status();
-        status.rebalancing || status.draining.iter().any(|(_, replicas)| *replicas > 0)
+        let is_draining = status.draining.iter().any(|(_, replicas)| *replicas > 0);
+        status.rebalancing || is_draining || status.reassigning > 0
     };
     let Some(asked) = running.iter().find(has_goal).filter(|_| ctx.is_calm()) else {
         return Vec::new();
