@@ -42,12 +42,16 @@ struct Replica<'a> {
 /// (KIP-497, KIP-966). A replica holds a record if it would count for the high watermark.
 pub(crate) fn check_replicas(ctx: &RunContext) {
     let running = gather(ctx);
-    let Some(state) = newest_metadata(ctx, &running) else {
-        return;
-    };
     let rollback = *ctx.rollback();
     let rolled_back = rollback.and_then(|_| ctx.node_with_lost_data());
     let only = ctx.history().rolled_back;
+    let is_rolled_back = |copies: &&NodeReplicas| Some(copies.node.number) == rolled_back;
+    if let Some(copies) = running.iter().find(is_rolled_back) {
+        end_if_offsets_are_reused(ctx, copies, only);
+    }
+    let Some(state) = newest_metadata(ctx, &running) else {
+        return;
+    };
     let incomplete = known(ctx, &state, &running).filter(|copy| !copy.has_all);
     // A rolled-back replica cannot know what it lacks until it meets the other replicas.
     let (behind, others): (Vec<_>, Vec<_>) = incomplete.partition(|copy| {
@@ -83,6 +87,28 @@ pub(crate) fn check_replicas(ctx: &RunContext) {
         ctx.set_node_with_lost_data(None);
         *ctx.rollback() = None;
     }
+}
+
+/// Ends the run if the rolled-back node has written new records in the place of committed ones, in the
+/// case that the fault model excludes. Its followers then take the old records for an uncommitted tail.
+fn end_if_offsets_are_reused(ctx: &RunContext, copies: &NodeReplicas, only: Option<PartitionId>) {
+    let Some(mut recent_copy) = ctx.history().recent_copy.take() else {
+        return;
+    };
+    for status in &copies.statuses {
+        let partition = status.partition;
+        if only.is_none_or(|id| id == partition)
+            && recent_copy.has_reused_offsets(status)
+            && recent_copy.have_all_crashed(ctx, partition)
+        {
+            ctx.leave_fault_model(format!(
+                "node {} has led {} with a rolled-back log, and has reused committed offsets",
+                copies.node.number + 1,
+                ctx.label(partition),
+            ));
+        }
+    }
+    ctx.history().recent_copy = Some(recent_copy);
 }
 
 /// Whether `copy` is a new replica whose leader is among the rolled-back ones in `behind`, in the case
