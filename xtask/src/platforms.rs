@@ -15,7 +15,7 @@ pub(crate) const COMMAND: Command = Command {
     about: "builds for aarch64, musl, macOS and Windows with the minimum Rust, and runs the demo",
     help: "Usage: cargo xtask platforms [aarch64 | musl | macos | windows]... [--json]\n\n\
         Uses the oldest Rust that the manifests allow, on x86-64 Linux:\n  \
-        aarch64  Builds the node and the facade with all features, and runs the demo under qemu-user\n  \
+        aarch64  Builds the node and the facade with all features, and runs the demo under qemu-user with the preset wan\n  \
         musl     Builds them as a static program, and runs the demo\n  \
         macos    Checks the Rust code of the libraries. It compiles no C code and links nothing\n  \
         windows  Checks the standalone libraries in the same way\n\n\
@@ -160,15 +160,21 @@ impl Platform {
         build.args(["--package", "rivven-node", "--package", "rivven-cluster"]);
         build.args(["--features", "rivven-cluster/full"]);
         build.env("TARGET_CC", compiler);
+        let mut demo = Process::new(test_tool("demo")?);
         if !self.emulator.is_empty() {
             let linker = format!("target.{}.linker='{compiler}'", self.target);
             build.args(["--config", &linker]);
+            // Without optimisation, three emulated nodes keep two cores busy before any client comes.
+            build.args(["--profile", "test"]);
+            build.env("RUSTC_WRAPPER", root()?.join("xtask/rustc-wrapper"));
+            // While the emulator translates new code, a node stalls for longer than a LAN's timeouts.
+            demo.env("RIVVEN_PRESET", "wan");
         }
         let node = Programs::build(&mut build)?.path("rivven-node")?;
         let launcher = node.with_extension("sh");
         let command = format!("exec {} '{}' \"$@\"", self.emulator, node.display());
         files::write_script(&launcher, &format!("#!/bin/sh\n{command}\n"))?;
-        run_process(Process::new(test_tool("demo")?).env("RIVVEN_NODE", launcher))
+        run_process(demo.env("RIVVEN_NODE", launcher))
     }
 
     fn check_libraries(&self, toolchain: &Path) -> Result<bool, Failure> {
