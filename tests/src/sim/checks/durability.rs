@@ -99,7 +99,7 @@ fn end_if_offsets_are_reused(ctx: &RunContext, copies: &NodeReplicas, only: Opti
         let partition = status.partition;
         if only.is_none_or(|id| id == partition)
             && recent_copy.has_reused_offsets(status)
-            && recent_copy.have_all_crashed(ctx, partition)
+            && recent_copy.have_all_crashed(partition)
         {
             ctx.leave_fault_model(format!(
                 "node {} has led {} with a rolled-back log, and has reused committed offsets",
@@ -123,7 +123,7 @@ fn has_copied_unnoticed_rollback(
         |it: &Replica<'_>| it.record.id == partition && it.status.role == ReplicaRole::Leader;
     let recent_copy = ctx.history().recent_copy.clone();
     behind.iter().any(is_leader)
-        && recent_copy.is_some_and(|recent| recent.may_have_spread(ctx, partition, copy.node))
+        && recent_copy.is_some_and(|recent| recent.may_have_spread(partition, copy.node))
 }
 
 /// Whether node `n` may lose its data. No other node may have lost data since all replicas were

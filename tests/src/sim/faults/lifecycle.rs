@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rivven_coordinator::RaftState;
+use rivven_coordinator::{ClusterCoordinator, RaftState};
 use rivven_core_types::{Durability, Offset, OpenMode, PartitionId, Rng, Vfs};
 use rivven_isr::ReplicaRole;
+use tokio::time::Instant;
 
 use crate::sim::checks::durability::{check_durable, durable_ends, may_lose_data};
 use crate::sim::checks::health::is_healthy;
@@ -24,6 +25,7 @@ pub(crate) fn crash(ctx: &RunContext, n: usize, power: bool) {
     } else {
         Vec::new()
     };
+    note_end(ctx, n);
     let mut cluster = ctx.cluster();
     if cluster.nodes[n].is_up() {
         ctx.count("crashes");
@@ -41,6 +43,20 @@ pub(crate) fn crash(ctx: &RunContext, n: usize, power: bool) {
         n + 1,
         if power { "loses power" } else { "is killed" }
     ));
+}
+
+/// Records when and how the process of node `n` ends, which decides whether a rollback must be noticed.
+fn note_end(ctx: &RunContext, n: usize) {
+    let cluster = ctx.cluster();
+    let node = &cluster.nodes[n];
+    let instance = node.instance;
+    let state = node.coordinator.as_ref().map(ClusterCoordinator::state);
+    drop(cluster);
+    if let Some(state) = state
+        && let Some(recent_copy) = &mut ctx.history().recent_copy
+    {
+        recent_copy.note_end(instance, state, Instant::now());
+    }
 }
 
 /// If other nodes hold all committed records, removes the logs of node `n` and restarts it.

@@ -52,7 +52,7 @@ pub(super) async fn roll_back(
     // The order of the stops decides who is left in the ISR.
     rng.shuffle(&mut victims);
     ctx.begin_rollback(n);
-    let recent_copy = RecentCopy::of_age(ctx, copied_at.elapsed(), is_clean);
+    let recent_copy = RecentCopy::made_at(ctx, copied_at);
     ctx.history().rolled_back = only;
     ctx.history().rollbacks.push((n, only));
     ctx.history().recent_copy = recent_copy;
