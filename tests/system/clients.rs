@@ -6,6 +6,7 @@ mod follower_reads;
 mod groups;
 mod killed_members;
 mod refused_batches;
+mod returned_leader;
 mod transactions;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

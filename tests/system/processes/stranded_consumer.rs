@@ -35,8 +35,12 @@ async fn a_consumer_with_a_rack_that_knows_the_leader_is_redirected_and_not_refu
     let at = cluster.node(node).ports.client;
     client.reassign("moved", 0, Some(&[leader])).await.unwrap();
 
+    let by_id = |mut request: FetchRequest| {
+        request.topics[0].topic_id = topic.id.to_string().parse().unwrap();
+        request
+    };
     let redirected = cluster.until("the former leader redirects", LIMIT, async |_| {
-        let refused = KafkaClient::call(at, &fetch("", -1), 12).await?;
+        let refused = KafkaClient::call(at, &by_id(fetch("", -1)), 16).await?;
         let hint = &refused.responses[0].partitions[0].current_leader;
         let response = KafkaClient::call(at, &fetch("b", hint.leader_epoch), 12).await?;
         let partition = &response.responses[0].partitions[0];
@@ -48,10 +52,13 @@ async fn a_consumer_with_a_rack_that_knows_the_leader_is_redirected_and_not_refu
     });
     let epoch = redirected.await.unwrap();
     for (rack, epoch) in [("", epoch), ("b", epoch - 1), ("b", -1)] {
-        let response = KafkaClient::call(at, &fetch(rack, epoch), 12).await;
-        let partition = &response.unwrap().responses[0].partitions[0];
-        assert_eq!(partition.error_code, NOT_LEADER_OR_FOLLOWER);
-        assert_eq!(partition.current_leader.leader_id.0, leader);
+        // Only a response that has the leader's address names the leader.
+        for (version, hint) in [(12, -1), (16, leader)] {
+            let response = KafkaClient::call(at, &by_id(fetch(rack, epoch)), version).await;
+            let partition = &response.unwrap().responses[0].partitions[0];
+            assert_eq!(partition.error_code, NOT_LEADER_OR_FOLLOWER);
+            assert_eq!(partition.current_leader.leader_id.0, hint);
+        }
     }
     cluster.check_no_panic().unwrap();
 }

@@ -19,6 +19,9 @@ use crate::protocol::frame::{EncodeError, Frame, put_header};
 const NO_OFFSET: i64 = -1;
 /// The broker id that means "none".
 const NO_BROKER: i32 = -1;
+/// The first version that can carry the address of a new leader (KIP-951). Versions 12 to 15 could
+/// name the leader alone, but kafka-python raises an error if its metadata lacks that broker.
+const FIRST_WITH_LEADER: i16 = 16;
 
 /// The response for one partition.
 #[derive(Debug, Clone)]
@@ -133,7 +136,7 @@ impl Writer {
             }
             self.no_tags();
         }
-        if self.version >= 16 && !response.endpoints.is_empty() {
+        if self.version >= FIRST_WITH_LEADER && !response.endpoints.is_empty() {
             let mut endpoints = self.nested();
             endpoints.array_length(response.endpoints.len())?;
             for broker in &response.endpoints {
@@ -185,7 +188,10 @@ impl Writer {
             self.parts.push_back(self.head.split().freeze());
             self.regions.push((self.parts.len(), region));
         }
-        match response.leader.filter(|_| self.version >= 12) {
+        match response
+            .leader
+            .filter(|_| self.version >= FIRST_WITH_LEADER)
+        {
             Some(leader) => {
                 let mut tagged = self.nested();
                 tagged.head.put_i32(leader.broker.get());

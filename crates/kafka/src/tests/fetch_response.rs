@@ -29,7 +29,7 @@ fn generated(call: Call, ours: &FetchResponse) -> Bytes {
             .with_log_start_offset(ours.log_start)
             .with_aborted_transactions(ours_committed(ours, call).then(|| aborted.collect()))
             .with_records(Some(ours.records.clone()));
-        if let Some(leader) = ours.leader.filter(|_| call.version >= 12) {
+        if let Some(leader) = ours.leader.filter(|_| call.version >= 16) {
             partition.current_leader = kpf::LeaderIdAndEpoch::default()
                 .with_leader_id(leader.broker.get().into())
                 .with_leader_epoch(leader.epoch.get());

@@ -336,7 +336,7 @@ async fn fetch_answers_every_error_at_every_version_with_codes_that_clients_retr
             assert_eq!(code == 1, error == BrokerError::OffsetOutOfRange);
             assert_eq!(partition.high_watermark, -1);
             let hinted = error.current_leader() == Some(LEADER);
-            let leader = if version >= 12 && hinted { 2 } else { -1 };
+            let leader = if version >= 16 && hinted { 2 } else { -1 };
             assert_eq!(partition.current_leader.leader_id.0, leader);
             let hosts: Vec<_> = response
                 .node_endpoints
