@@ -18,8 +18,36 @@ struct Group {
     weights: Vec<u32>,
 }
 
+/// The changes that an attempt chooses from.
+#[derive(Clone, Copy)]
+enum Choice {
+    /// All of them. A busy node may then take a leadership and give another one away.
+    Any,
+    /// Those that leave their node cool even if it gives none away. `total` is the traffic of all nodes.
+    Cool { total: u64 },
+}
+
+impl Choice {
+    fn candidates(self, model: &Model<'_>, partition: usize) -> impl Iterator<Item = usize> {
+        let leader = model.replicas[partition][0];
+        let rate = traffic_of(&model.cluster.partitions[partition]);
+        candidates(model, partition).filter(move |node| match self {
+            Self::Cool { total } if *node != leader && rate > 0 => {
+                model.nodes[*node].traffic.saturating_add(rate) <= hot_above(model, *node, total)
+            }
+            _ => true,
+        })
+    }
+}
+
 /// Plans the changes, and returns whether there are any.
 pub(super) fn plan(model: &mut Model<'_>) -> bool {
+    let total = model.total(|load| load.traffic);
+    // The first attempt may choose only busy partitions, whose changes it must then take back.
+    attempt(model, Choice::Any) || attempt(model, Choice::Cool { total })
+}
+
+fn attempt(model: &mut Model<'_>, choice: Choice) -> bool {
     let mut by_topic: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
     for (partition, known) in model.cluster.partitions.iter().enumerate() {
         // A node that is away gets its leaderships back when it returns.
@@ -42,13 +70,13 @@ pub(super) fn plan(model: &mut Model<'_>) -> bool {
     );
     let mut leaders = before.clone();
     for topic in &topics {
-        topic.level(model, &mut leaders);
+        topic.level(model, choice, &mut leaders);
     }
     let mut totals = all.standings(&leaders);
     for topic in &topics {
-        topic.round_towards(model, &all, &mut totals, &mut leaders);
+        topic.round_towards(model, choice, &all, &mut totals, &mut leaders);
     }
-    all.level(model, &mut leaders);
+    all.level(model, choice, &mut leaders);
     keep_cool(model, &before, &mut leaders);
     let errors = |leaders: &[usize]| {
         let of_topics: u64 = topics.iter().map(|topic| topic.error(leaders)).sum();
@@ -119,13 +147,14 @@ impl Group {
             .sum()
     }
 
-    fn level(&self, model: &Model<'_>, leaders: &mut [usize]) {
+    fn level(&self, model: &Model<'_>, choice: Choice, leaders: &mut [usize]) {
         let standings = self.standings(leaders);
         if standings.iter().all(|node| node.error() == 0) {
             return;
         }
         let choices = |partition: usize, leader: usize| {
-            let others = candidates(model, partition).filter(move |node| *node != leader);
+            let candidates = choice.candidates(model, partition);
+            let others = candidates.filter(move |node| *node != leader);
             std::iter::once(leader).chain(others)
         };
         let mut all = Candidates::default();
@@ -133,9 +162,9 @@ impl Group {
             all.push(choices(*partition, leaders[*partition]).map(|node| self.place(node)));
         }
         let counts = standings.iter().map(|node| node.has).collect();
-        for (index, choice) in even_out(counts, self.weights.clone(), all) {
+        for (index, chosen) in even_out(counts, self.weights.clone(), all) {
             let partition = self.partitions[index];
-            if let Some(node) = choices(partition, leaders[partition]).nth(choice) {
+            if let Some(node) = choices(partition, leaders[partition]).nth(chosen) {
                 leaders[partition] = node;
             }
         }
@@ -145,6 +174,7 @@ impl Group {
     fn round_towards(
         &self,
         model: &Model<'_>,
+        choice: Choice,
         all: &Self,
         totals: &mut [Standing],
         leaders: &mut [usize],
@@ -161,7 +191,7 @@ impl Group {
                         .after_giving(1, own[self.place(*to)])
                         .is_le()
             };
-            let helpful = candidates(model, partition).filter(helps);
+            let helpful = choice.candidates(model, partition).filter(helps);
             if let Some(to) = helpful.min_by_key(|to| totals[all.place(*to)].surplus()) {
                 leaders[partition] = to;
                 own[self.place(from)].has -= 1;

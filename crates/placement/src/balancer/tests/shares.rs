@@ -159,3 +159,16 @@ fn every_rebalance_ends_and_leaves_the_balancer_nothing_to_do() {
         }
     }
 }
+
+#[test]
+fn a_new_node_leads_a_quiet_partition_whichever_ones_are_too_busy_for_it() {
+    for busy in 0..10 {
+        let mut world = World::second(6, 5, [100 * MIB; 10]);
+        world.cluster.partitions[busy].rate_out = 10 * MIB;
+        world.run(8 * MINUTE);
+        let led = world.held(6).filter(|p| p.replicas[0] == b(6));
+        assert_eq!(led.count(), 1, "partition {busy} is busy");
+        assert_eq!(world.traffic(6), 0, "partition {busy} is busy");
+        world.assert_at_rest(60 * MINUTE);
+    }
+}
